@@ -3,9 +3,9 @@
 //! ```text
 //!  listener --Origin--> identify --Identity--> Access of the route --> handler --> project checks
 //! ```
-//! Callers on the unix socket are root. Over TLS, only one credential is used: a bearer token, else a login, else the
-//! client certificate. A browser sends login cookies and certificates automatically, so those are ignored in
-//! cross-origin requests.
+//! Callers on the unix socket have full access. Over TLS, only one credential is used: a bearer token, else a login (a
+//! browser's session in the web console), else the client certificate. A browser sends login cookies and certificates
+//! automatically, so both are ignored in cross-origin requests.
 //!
 //! A request forwarded by another member includes the identity that the forwarding member established, in
 //! `FORWARDED_IDENTITY_HEADER`. The header is honoured only on the cluster listener, which accepts only members.
@@ -86,7 +86,7 @@ pub(crate) async fn identify(api: &Api, request: &Parts, access: Access) -> Resu
                 let identity = login::identify(api, &api.authenticator, &credentials?, *client_address).await?;
                 require_enabled(api, identity, login::login_ended_error)
             });
-            // A page whose login has ended must be able to start another.
+            // On public routes, an invalid login counts as an untrusted caller, so that the user can log in again.
             return login_identity
                 .await
                 .or_else(|error| if access == Access::Public { Ok(untrusted_identity()) } else { Err(error) });
@@ -103,6 +103,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 }
 
 async fn identify_by_token(api: &Api, token: &str, client_address: SocketAddr) -> Result<Identity, Error> {
+    // A token that claims to be issued by Basalt is checked here. Any other token is checked by OpenID Connect.
     if let Some(id) = api_token::unverified_subject(token) {
         return require_enabled(
             api,
@@ -111,7 +112,7 @@ async fn identify_by_token(api: &Api, token: &str, client_address: SocketAddr) -
         );
     }
     let identity = Identity::authenticated(&api.oidc.identify(api, token).await?, None, client_address.to_string());
-    // Not a 401: the client would log in at the provider again.
+    // The status is 403, because after a 401 the client would log in at the identity provider again.
     require_enabled(api, identity, || Error::Forbidden("this identity is disabled: ask an administrator".into()))
 }
 
@@ -133,7 +134,8 @@ fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &S
     match origin {
         None => Err(Error::NotTrusted),
         Some(Origin::Unix { user }) => {
-            Ok(Identity::new(new_principal(Trust::Full, Protocol::Unix, user.to_string(), "@".into())))
+            let unix_socket_address = "@".into();
+            Ok(Identity::new(new_principal(Trust::Full, Protocol::Unix, user.to_string(), unix_socket_address)))
         }
         Some(Origin::Tls { certificate, remote: client_address }) => {
             Ok(identify_by_certificate(certificate.as_ref(), *client_address, view))
@@ -151,6 +153,7 @@ fn identify_by_connection(origin: Option<&Origin>, headers: &HeaderMap, view: &S
                 ),
                 Some(value) => {
                     let text = value.to_str().map_err(|_| Error::NotTrusted)?;
+                    // The header is JSON in base64, the same encoding as that of join tokens.
                     token::decode(text).ok_or(Error::NotTrusted)?
                 }
             };

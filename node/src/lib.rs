@@ -1,24 +1,24 @@
 //! The program `basaltd`: configuration, and the wiring between the agent, the controllers and the API.
 //!
 //! ```text
-//!                        wiring (composition root, in reading order)
+//!                        wiring (creates and connects these parts)
 //!   config -> raft (Cluster) -> drivers, pools, networks -> agent -> controllers (act on the leader)
 //!                 |                                            |
 //!                 +--> api over adapter/* (unix socket, :8443) +--> peer (cluster port: heartbeats, images, volumes;
-//!                                                                         public port: joins)
+//!                                                                         API port: requests to join the cluster)
 //! ```
 //!
 //! **Purpose.** `adapter` implements the ports of the API. `peer` handles traffic between members other than Raft.
 //! `diagnose` checks how OVN implements logical networks. `recover` recovers the volumes of a lost cluster, and `state`
-//! saves the replicated state and restores it without a majority. `acme` obtains the certificate for browsers.
-//! `ca_rotation` replaces the member's certificate. `level_guard` delays a member's start while its cluster's feature
-//! level is too low.
+//! saves the replicated state, restores it, and performs a forced recovery. `acme` obtains the certificate for
+//! browsers. `ca_rotation` replaces the member's certificate when the cluster's CA changes. `level_guard` delays a
+//! member's start while its cluster's feature level is too low for this release.
 //!
 //! **Invariants.** Guests outlive this program, unless the host shuts down too. Every task is supervised and ends on
 //! shutdown. Decisions that a lower crate can make as pure functions are not made here.
 //!
 //! **Failure.** A member that cannot open its state exits and reports how to rejoin or, if it is the only member, how to
-//! continue from the last good entry. It never serves a damaged copy.
+//! continue from the last good entry of its Raft log. It never serves a damaged copy of the state.
 
 mod acme;
 pub mod adapter;

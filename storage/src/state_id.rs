@@ -1,9 +1,13 @@
 //! The name of a state directory on its host.
 //!
-//! Several agents may share a host, so zpools and pool stamps name the state directory that they belong to. The name is
-//! stored in the directory itself: it survives a move, and does not depend on how the path is written. Releases without
-//! that file used a digest of the path as written; their name is taken from the pools in the directory. The name has
-//! the type `MemberName`, but is not the member's name in the cluster.
+//! Several agents may share a host, each with its own state directory. Every zpool and directory pool therefore records
+//! the name of the state directory that it belongs to. The name is stored in a file in the directory itself, so it
+//! stays the same if the directory is moved, or if its path is spelled differently.
+//!
+//! Earlier releases had no such file, and derived the name from a digest of the path as it was spelled. For a directory
+//! of such a release, the name is read from its pools.
+//!
+//! The name has the type `MemberName`, but is not the member's name in the cluster.
 
 use std::fs::File;
 use std::io;
@@ -87,16 +91,16 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
-    let (zpool_owners, is_certain) = zpool::creator_names(state_dir)?;
-    let dir_pool_owners = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, member)| member);
-    let pool_owners: Vec<MemberName> = dir_pool_owners.chain(zpool_owners).collect();
+    let (names_in_zpools, is_certain) = zpool::creator_names(state_dir)?;
+    let names_in_dir_pools = dir::pools_in_state_dir(state_dir)?.into_iter().map(|(_, name)| name);
+    let recorded_names: Vec<MemberName> = names_in_dir_pools.chain(names_in_zpools).collect();
     // Pools may have been created under two spellings of the path: prefer the current one. A directory with a Raft log
-    // is in use even if all its pools are elsewhere.
+    // has been used, and so already has a name, even if all its pools are elsewhere.
     let name_from_path = new_name(state_dir, &path_digest(state_dir))?;
     let has_raft_log = fs::try_exists(state_dir.join("raft"))?;
-    let name = match pool_owners.first() {
-        Some(first_owner) => {
-            Some(if pool_owners.contains(&name_from_path) { name_from_path } else { first_owner.clone() })
+    let name = match recorded_names.first() {
+        Some(first_name) => {
+            Some(if recorded_names.contains(&name_from_path) { name_from_path } else { first_name.clone() })
         }
         None => has_raft_log.then_some(name_from_path),
     };
@@ -136,8 +140,9 @@ pub(crate) fn normalise(path: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    /// A directory as release 5699558 left it, with the name that it derived from this path.
-    fn released(directory: &Path) {
+    /// Fills a directory as an earlier release (commit 5699558) left it: without a name file, and with a pool that has
+    /// the name derived from `/var/lib/basalt`.
+    fn fill_like_earlier_release(directory: &Path) {
         let pool = directory.join("storage-pools/default");
         std::fs::create_dir_all(&pool).unwrap();
         std::fs::create_dir(directory.join("raft")).unwrap();
@@ -146,8 +151,8 @@ mod tests {
 
     #[test]
     fn older_releases_derived_the_name_from_the_path() {
-        let released = Path::new("/var/lib/basalt");
-        assert_eq!(new_name(released, &path_digest(released)).unwrap().as_str(), "basaltb27bbe08");
+        let state_dir = Path::new("/var/lib/basalt");
+        assert_eq!(new_name(state_dir, &path_digest(state_dir)).unwrap().as_str(), "basaltb27bbe08");
     }
 
     #[test]
@@ -167,7 +172,7 @@ mod tests {
     #[test]
     fn a_directory_of_an_older_release_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
-        released(dir.path());
+        fill_like_earlier_release(dir.path());
         assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
         std::fs::remove_dir_all(dir.path().join("storage-pools")).unwrap();
         assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
@@ -176,7 +181,7 @@ mod tests {
     #[test]
     fn unknown_entries_among_the_disks_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
-        released(dir.path());
+        fill_like_earlier_release(dir.path());
         std::fs::create_dir_all(dir.path().join("disks/old.bak")).unwrap();
         assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
     }
@@ -195,7 +200,7 @@ mod tests {
         let [here, copy, other, link] = ["here", "copy", "other", "link"].map(|name| dir.path().join(name));
         for directory in [&here, &copy] {
             std::fs::create_dir(directory).unwrap();
-            released(directory);
+            fill_like_earlier_release(directory);
         }
         std::fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&here, &link).unwrap();

@@ -6,16 +6,18 @@
 //!                  connection --channel--> blocks --unpack (thread)--> state of a Build
 //! ```
 //!
-//! A tree is sent with owners (the guest's own ids), modes with set-uid bits, times, hard links, holes, special files,
-//! [extended attributes](is_sent_xattr), `chattr` flags and Btrfs subvolumes. Files next to the root are sent too,
-//! except the stamp files.
+//! A `TreeView` gives read access to the files of one state, and blocks are the frames into which a stream is divided.
+//!
+//! A directory tree is sent with file owners (as the guest sees their ids), modes with set-uid bits, times, hard links,
+//! holes, special files, [extended attributes](is_sent_xattr), `chattr` flags and Btrfs subvolumes. A volume's
+//! directory may have further files next to the guest's root directory. These are sent too, except the stamp files.
 //!
 //! **Invariants.** A stream comes from another member but contains data from a guest, so nothing in it is trusted:
 //! [`block`] detects damage, [`record`] limits every length and name, and [`unpack`] creates entries through
 //! [`crate::confined`], in a new private directory.
 //!
 //! **Failure.** A volume under construction is dropped if its stream is invalid. A sender whose receiver has
-//! disconnected fails with its next block, and vice versa.
+//! disconnected fails with its next block, and so does a receiver whose sender has disconnected.
 
 mod block;
 pub mod catalog;
@@ -28,8 +30,8 @@ use std::io;
 
 use crate::Error;
 
-/// Stamp files: files next to the root that identify a volume and describe its files. They are specific to one copy of
-/// the volume, and are never sent.
+/// Stamp files: files next to the guest's root directory that identify a volume and describe its files. They are
+/// specific to one copy of the volume, and are never sent. `RECORD_FILE` is the recovery record.
 pub(crate) const STAMPS: [&str; 6] = [
     "volume.json",
     "snapshot.json",
@@ -44,6 +46,7 @@ pub(crate) const CHECKSUMS_FILE: &str = "checksums.bin";
 /// Whether an extended attribute is sent. Excluded are attributes that are specific to one file system or host, and
 /// attributes by which the host's security modules grant rights to programs.
 pub fn is_sent_xattr(name: &[u8]) -> bool {
+    // `RESERVED_PREFIX` marks Basalt's own attributes, and `trusted.SGI_` marks those of XFS.
     let is_reserved = name.starts_with(crate::properties::RESERVED_PREFIX) || name.starts_with(b"trusted.SGI_");
     is_basic_xattr(name)
         || name.starts_with(b"trusted.") && !is_reserved

@@ -1,5 +1,5 @@
-//! Copies between two clusters, which may also be LXD or Incus servers. Each side runs an operation. One side connects
-//! to the other, or this client relays between them.
+//! Copies instances and volumes between two clusters, which may also be LXD or Incus servers. Each side runs an
+//! operation. One side connects to the other, or this client relays the data between them.
 
 use std::future::ready;
 
@@ -20,6 +20,7 @@ impl Client {
     /// Returns the details that another cluster needs to connect to `operation`: one entry for each address.
     pub async fn migration_targets(&self, operation: &Operation) -> Result<Vec<Target>> {
         let secrets = socket_secrets(operation)?;
+        // Ask the server that this client is connected to, and not the member that `target=` would select.
         let environment = self.with_target(None).server().await?.value.environment.unwrap_or_default();
         let endpoint = self.endpoint();
         let addresses = match endpoint.starts_with("https://") {
@@ -61,7 +62,7 @@ impl Client {
 async fn relay_sockets(first_socket: WebSocket, second_socket: WebSocket) {
     let (first_sink, first_stream) = first_socket.split();
     let (second_sink, second_stream) = second_socket.split();
-    // After an error, `forward` would not close the other side.
+    // End each stream at its first error, because `forward` closes its sink only if the stream ends without an error.
     let first_stream = first_stream.take_while(|message| ready(message.is_ok()));
     let second_stream = second_stream.take_while(|message| ready(message.is_ok()));
     let _ = tokio::join!(first_stream.forward(second_sink), second_stream.forward(first_sink));

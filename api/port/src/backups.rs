@@ -4,7 +4,8 @@
 //!  handler --index--> export --chunks--> client          client --file--> open --index--> handler: checks, makes a record
 //!                                                                           '--> restore: an IncomingVolume for that record
 //! ```
-//! Both directions stream the data: no temporary file is written.
+//! The record is the new instance or volume in the cluster state, and an `IncomingVolume` delivers its content. Both
+//! directions stream the data: no temporary file is written.
 
 use std::io;
 
@@ -38,7 +39,7 @@ pub struct Export {
 }
 
 /// How far a restored volume may exceed its size. Restored data can be larger than the size that was saved with it:
-/// files that shared blocks are restored separately, and the size may have been lowered.
+/// files that shared blocks are restored separately, and the volume's size may have been set below its usage.
 #[derive(Debug)]
 pub struct GrowthAllowance {
     /// Bytes still available under the project's limits; `None` if the project has no limit.
@@ -51,13 +52,14 @@ pub struct GrowthAllowance {
 pub trait BackupFile: Send {
     /// The index, converted to Basalt's format, whichever release of LXD or Incus has written the file.
     fn index(&self) -> &Index;
-    /// Returns the backup files of storage volumes that are nested in this file. They can be restored only in this
-    /// order, and before this file.
+    /// Returns the backup files of storage volumes that are nested in this file. They can be restored only in the
+    /// returned order, and before this file.
     fn enclosed_files(&self) -> Vec<Box<dyn BackupFile>> {
         Vec::new()
     }
-    /// Declares the restore part of a move, after which the original is deleted. The restore then fails if the pool
-    /// cannot store a file attribute. Only the file of an instance without storage volumes can be part of a move.
+    /// Declares that this restore moves an instance, so that the original is deleted afterwards. The restore then fails
+    /// if the pool cannot store a file attribute, which would otherwise be lost for good. Only the file of an instance
+    /// without storage volumes can be part of a move.
     fn mark_as_move(&mut self) {}
     /// Restores the rest of the file as the content of volume `id`. `snapshots` are the ids for the snapshots in the
     /// index.

@@ -1,9 +1,9 @@
-//! The error type of the ports.
+//! The error type of the ports: the traits through which the API reaches its member.
 
 /// Error of a call from the API to its member, through a port.
 #[derive(Debug, thiserror::Error)]
 pub enum PortError {
-    /// Names what does not exist.
+    /// An object does not exist. The text names the object.
     #[error("{0} not found")]
     NotFound(String),
     #[error("{0}")]

@@ -42,7 +42,8 @@ impl ErrorCause {
     }
 }
 
-/// The envelope. The keys of LXD are always present: some clients read them without a check.
+/// The JSON object that wraps every response. All fields that LXD sends are always present, because some clients read
+/// them without checking that they exist.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope<T> {
     #[serde(rename = "type")]

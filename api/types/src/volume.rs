@@ -63,7 +63,7 @@ pub struct Source {
     /// Update an existing copy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refresh: bool,
-    /// In a refresh, without the snapshots that are older than the newest common one.
+    /// In a refresh, omit the snapshots that are older than the newest snapshot that both volumes have.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refresh_exclude_older: bool,
     /// `pull` or `push`, for a migration.
@@ -92,8 +92,8 @@ pub struct Put {
     pub restore: Option<String>,
 }
 
-/// `POST` of a volume: renames or moves it, or sends it to another server. With `migration` and `source.location`, it moves to
-/// the member in `target=`.
+/// `POST` of a volume: renames or moves it, or sends it to another server. If both `migration` and `source.location`
+/// are set, the volume moves to the member in the query parameter `target`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "VolumeChange"))]
 #[serde(default)]
@@ -145,7 +145,7 @@ pub struct State {
 #[serde(default)]
 pub struct Usage {
     pub used: u64,
-    /// Size of a disk, or limit of a file system; 0 without one.
+    /// The size of a disk, or the size limit of a file system; 0 if there is no limit.
     pub total: u64,
 }
 
@@ -160,7 +160,8 @@ pub struct Snapshot {
     pub content_type: String,
     pub config: Map,
     pub created_at: String,
-    /// For a snapshot that never expires, absent in lists, and the zero time elsewhere.
+    /// When the snapshot expires. If it never does, the field has no value in lists, and is the zero time
+    /// (`0001-01-01T00:00:00Z`) elsewhere.
     pub expires_at: Option<String>,
 }
 
@@ -172,7 +173,8 @@ pub struct SnapshotPost {
     /// Empty to let the server choose one.
     pub name: String,
     pub description: String,
-    /// Absent to follow `snapshots.expiry`, the zero time for never.
+    /// When the snapshot expires. If absent, `snapshots.expiry` decides. The zero time (`0001-01-01T00:00:00Z`) means
+    /// never.
     pub expires_at: Option<String>,
 }
 

@@ -1,4 +1,5 @@
 // The entry point of the web console.
+// `./ui` is imported for its style sheets. `areas` are the groups of related pages, as listed in the side bar.
 import "./ui";
 import { QueryClientProvider } from "@tanstack/react-query";
 import { RouterProvider } from "@tanstack/react-router";

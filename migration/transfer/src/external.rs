@@ -3,11 +3,11 @@
 //!
 //! ```text
 //!   request --propose--> state: a volume with External content --view--> agent: creates it from the offer
-//!      '------offer: the rest of the request----------------------------------------^
+//!      '------offer: the content that the request has not read yet------------------^
 //! ```
 //! Only the agent creates volumes. So the request first proposes the volume to the cluster, and then offers the content
-//! to the agent on the volume's owner. The content is sent only once: if this process exits meanwhile, the next agent
-//! reports the volume as failed.
+//! to the agent on the volume's owner. The content is sent only once: if this process exits meanwhile, the agent
+//! reports the volume as failed after its restart.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -32,7 +32,7 @@ const ABANDONED_MESSAGE: &str =
 /// A source of content for one storage volume or root volume.
 #[async_trait]
 pub trait Fill: Send + Debug {
-    /// Creates volume `to` in this pool, or updates it if that was proposed. Must use
+    /// Creates volume `to` in this pool, or updates it if the request is a refresh. Must use
     /// [`build`](basalt_storage::Streams::build), so that nothing is visible before all content has arrived. The agent
     /// holds the volume's lock. When the volume is deleted, the future is dropped.
     async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError>;
@@ -94,7 +94,8 @@ impl IncomingVolumes {
         let _withdrawal = Withdrawal(self, id);
         self.offer_signal.send_replace(());
         tokio::select! {
-            // Check the result first: after the agent has reported it, the volume does not await content either.
+            // Check the result first. Once the agent has reported the result to the cluster, the volume stops awaiting
+            // content, so `until_abandoned` completes too.
             biased;
             result = result => result.unwrap_or_else(|_| Err(ABANDONED_MESSAGE.into())),
             () = self.until_abandoned(id) => Err(ABANDONED_MESSAGE.into()),
@@ -174,42 +175,43 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Letter(&'static str);
+    struct TextFile(&'static str);
 
     #[async_trait]
-    impl Fill for Letter {
+    impl Fill for TextFile {
         async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
             let BuildStart::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
-            let root = build.begin_state(false, None).await?.root().ok_or("it holds no files")?;
+            let (keep_content, size) = (false, None);
+            let root = build.begin_state(keep_content, size).await?.root().ok_or("it holds no files")?;
             std::fs::write(root.path.join("letter"), self.0).map_err(|error| error.to_string())?;
             build.finish().await?;
             Ok(())
         }
     }
 
-    /// A sender whose content cannot be taken now.
+    /// A source that fails with a transient error.
     #[derive(Debug)]
-    struct Late;
+    struct BusySource;
 
     #[async_trait]
-    impl Fill for Late {
+    impl Fill for BusySource {
         async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
             Err(StepError::Busy("it is in use".into()))
         }
     }
 
-    /// A sender that never gets on.
+    /// A source that never makes progress.
     #[derive(Debug)]
-    struct Silence;
+    struct StalledSource;
 
     #[async_trait]
-    impl Fill for Silence {
+    impl Fill for StalledSource {
         async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
             std::future::pending().await
         }
     }
 
-    struct Bed {
+    struct Fixture {
         cluster: Arc<LocalCluster>,
         incoming_volumes: IncomingVolumes,
         store: Store,
@@ -218,7 +220,7 @@ mod tests {
     }
 
     /// A member with a volume that waits for its content.
-    fn bed() -> Bed {
+    fn fixture() -> Fixture {
         let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
         let volume = CustomVolume { origin: Origin::External, ..testing::volume("default", "mail") };
@@ -227,57 +229,60 @@ mod tests {
         cluster.apply(&Command::Volume(create)).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, directory.path())));
-        Bed { incoming_volumes: IncomingVolumes::new(cluster.clone()), cluster, store, to, _directory: directory }
+        Fixture { incoming_volumes: IncomingVolumes::new(cluster.clone()), cluster, store, to, _directory: directory }
     }
 
     #[tokio::test]
     async fn the_agent_creates_what_is_offered() {
-        let Bed { incoming_volumes, store, to, .. } = &bed();
-        let (offer_signal, accepted) = tokio::join!(
-            incoming_volumes.offer(to.id, Box::new(Letter("dear all"))),
+        let Fixture { incoming_volumes, store, to, .. } = &fixture();
+        let (offered, accepted) = tokio::join!(
+            incoming_volumes.offer(to.id, Box::new(TextFile("dear all"))),
             incoming_volumes.accept(store, to)
         );
-        assert_eq!((offer_signal, accepted), (Ok(()), Ok(())));
+        assert_eq!((offered, accepted), (Ok(()), Ok(())));
         let root = store.volumes.open(to.id).await.unwrap().and_then(|attached| attached.root()).unwrap();
         assert_eq!(std::fs::read_to_string(root.path.join("letter")).unwrap(), "dear all");
     }
 
     #[tokio::test]
     async fn a_deletion_ends_the_transfer() {
-        let Bed { cluster, incoming_volumes, store, to, .. } = &bed();
+        let Fixture { cluster, incoming_volumes, store, to, .. } = &fixture();
         let delete = async {
             tokio::task::yield_now().await;
             cluster.apply(&Command::Volume(VolumeCommand::Delete { id: to.id })).unwrap();
         };
-        let (offer_signal, accepted, ()) =
-            tokio::join!(incoming_volumes.offer(to.id, Box::new(Silence)), incoming_volumes.accept(store, to), delete);
-        assert!(offer_signal.unwrap_err().to_string().contains("deleted"));
+        let (offered, accepted, ()) = tokio::join!(
+            incoming_volumes.offer(to.id, Box::new(StalledSource)),
+            incoming_volumes.accept(store, to),
+            delete
+        );
+        assert!(offered.unwrap_err().to_string().contains("deleted"));
         assert!(accepted.unwrap_err().to_string().contains("cancelled"));
         assert!(store.volumes.find(to.id).await.unwrap().is_none());
     }
 
     #[tokio::test]
-    async fn what_fails_is_not_expected_again() {
-        let Bed { incoming_volumes, store, to, .. } = &bed();
-        let (offer_signal, accepted) =
-            tokio::join!(incoming_volumes.offer(to.id, Box::new(Late)), incoming_volumes.accept(store, to));
-        assert_eq!(offer_signal, Err(StepError::Busy("it is in use".into())));
+    async fn a_transient_error_is_permanent_for_the_agent() {
+        let Fixture { incoming_volumes, store, to, .. } = &fixture();
+        let (offered, accepted) =
+            tokio::join!(incoming_volumes.offer(to.id, Box::new(BusySource)), incoming_volumes.accept(store, to));
+        assert_eq!(offered, Err(StepError::Busy("it is in use".into())));
         assert_eq!(accepted, Err(StepError::Host("it is in use".into())));
     }
 
     #[tokio::test]
     async fn a_refresh_whose_end_could_not_be_reported_is_not_repeated() {
-        let Bed { incoming_volumes, store, to, .. } = &bed();
-        let offer = incoming_volumes.offer(to.id, Box::new(Letter("dear all")));
+        let Fixture { incoming_volumes, store, to, .. } = &fixture();
+        let offer = incoming_volumes.offer(to.id, Box::new(TextFile("dear all")));
         assert_eq!(tokio::join!(offer, incoming_volumes.refresh(store, to, 3)), (Ok(()), Ok(())));
         assert_eq!(incoming_volumes.refresh(store, to, 3).now_or_never(), Some(Ok(())));
         assert!(incoming_volumes.refresh(store, to, 4).now_or_never().is_none(), "it waits for other content");
     }
 
-    /// As after a restart of this program: whoever had the content is gone.
+    /// This happens after a restart of the agent, which ends the request that had the content.
     #[tokio::test(start_paused = true)]
     async fn content_that_nobody_offers_is_lost() {
-        let Bed { incoming_volumes, store, to, .. } = &bed();
+        let Fixture { incoming_volumes, store, to, .. } = &fixture();
         assert!(incoming_volumes.accept(store, to).await.unwrap_err().to_string().contains("never arrived"));
     }
 }

@@ -48,7 +48,7 @@ mod tests {
             tokio::time::sleep(limit.reserve(500_000)).await;
         }
         assert_eq!(began.elapsed().as_secs(), 5);
-        // A pause does not earn a burst.
+        // The transfer cannot exceed the rate afterwards to make up for a pause.
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(limit.reserve(1_000_000), Duration::ZERO);
         assert_eq!(limit.reserve(1).as_secs(), 1);

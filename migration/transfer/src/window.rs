@@ -1,5 +1,6 @@
 //! The buffers of the two byte streams of a transfer session, with sliding-window flow control. The application reads
-//! and writes chunks, and the connection sends, receives and acknowledges them.
+//! and writes chunks, and the connection sends, receives and acknowledges them. The application is the code that sends
+//! or receives the volume. There is one stream in each direction, and both outlive a broken connection.
 //!
 //! **Invariants.** A chunk is kept until the other end has read it, so at most [`WINDOW_SIZE`] bytes are kept here, and
 //! at most as many are queued at the other end. The two streams are independent: unread incoming chunks do not delay
@@ -141,7 +142,8 @@ impl Window {
         self.changed.notified().await;
     }
 
-    /// Waits until the application needs nothing more, while there is no connection.
+    /// Waits until the application has called `mark_done`. Use this only while there is no connection, because it
+    /// consumes the notifications for which a connection waits.
     pub(crate) async fn until_done(&self) {
         while !self.state.lock().is_done {
             self.until_ready_to_send().await;

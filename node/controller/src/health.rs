@@ -1,9 +1,9 @@
 //! Tracks the health of members. The leader keeps in memory each member's heartbeats and the results of its own calls
-//! to the member.
+//! to the member. Here, a call is a probe of the member's cluster port or API port.
 //!
 //! A member is healthy when others can use it: its heartbeats arrive, and its cluster port answers. An unhealthy member
-//! is not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If only one
-//! direction fails, a warning names the address that does not answer.
+//! is not necessarily dead: it is marked offline and gets no new instances, but its guests may still run. If its
+//! heartbeats arrive but calls to it fail, a warning names the address that does not answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,8 +67,8 @@ struct Observations {
     /// Members whose release is below the feature level of the cluster.
     outdated_members: BTreeSet<NodeId>,
     leading_since: Option<Instant>,
-    /// The amount by which [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. It is subtracted from the age of a
-    /// reported load.
+    /// The amount by which [`heartbeat_interval`] exceeds [`HEARTBEAT_INTERVAL`]. It is subtracted from the age of the
+    /// last heartbeat, so that the scheduler does not mistake the longer interval for missed heartbeats.
     extra_heartbeat_interval: Duration,
 }
 
@@ -134,7 +134,8 @@ impl Heartbeats {
     }
 }
 
-/// A member without any heartbeat under this leader counts as unknown for this long, then as silent.
+/// How long a leader waits for a member's first heartbeat. Until then, the member's load is unknown. Afterwards, the
+/// member is reported as having missed its heartbeats.
 const FIRST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Liveness for Heartbeats {
@@ -147,6 +148,7 @@ impl Liveness for Heartbeats {
             }),
             None => {
                 let silence = observations.expected_since.get(&node)?.elapsed();
+                // Doubling makes the age exceed the 4 seconds above which the scheduler does not choose a member.
                 (silence > FIRST_HEARTBEAT_TIMEOUT).then(|| Load { heartbeat_age: silence * 2, ..Load::default() })
             }
         }
@@ -226,6 +228,7 @@ impl MemberHealth {
         }
     }
 
+    /// Removes expired tokens and logins. Also sets an expiry on the tokens that have none.
     async fn remove_expired_tokens(&self, view: &StateView) {
         let now = self.clock.now();
         if view.feature_level >= LEVEL_11 && view.tokens.values().any(|token| token.expires_at == Timestamp::NEVER) {
@@ -272,7 +275,7 @@ struct Contact {
 }
 
 /// Returns the health to record, if it changed. A member is online again only after a heartbeat within half the
-/// threshold, and an answer on its cluster port. Members do not use each other's API port.
+/// threshold, and an answer on its cluster port. The API port does not count, because members do not call it.
 fn new_health(member: &Member, contact: &Contact, threshold: Duration, clock: &Clock) -> Option<Health> {
     let [cluster_port_outage, _] = contact.call_failure_durations;
     let outage = if contact.time_since_heartbeat > threshold {
@@ -332,7 +335,7 @@ mod tests {
     #[test]
     fn a_member_is_healthy_when_both_directions_work() {
         const LIMIT: Duration = Duration::from_secs(20);
-        let now = Duration::ZERO;
+        let zero = Duration::ZERO;
         let long = LIMIT * 2;
         let contact = |silence, cluster, api| Contact {
             time_since_heartbeat: silence,
@@ -347,18 +350,18 @@ mod tests {
         let api = "127.0.0.2:8443";
         let message = |what: &str| Some(format!("node1 cannot reach {what}; heartbeats arrive"));
         for (contact, usable, warning) in [
-            (contact(now, Some(now), Some(now)), true, None),
-            (contact(now, Some(now), Some(long)), true, message(api)),
-            (contact(now, Some(long), Some(now)), false, message(cluster)),
-            (contact(now, Some(long), Some(long)), false, message(&format!("{cluster} and {api}"))),
+            (contact(zero, Some(zero), Some(zero)), true, None),
+            (contact(zero, Some(zero), Some(long)), true, message(api)),
+            (contact(zero, Some(long), Some(zero)), false, message(cluster)),
+            (contact(zero, Some(long), Some(long)), false, message(&format!("{cluster} and {api}"))),
             (contact(long, Some(long), Some(long)), false, None),
-            (contact(long, Some(now), Some(now)), false, None),
+            (contact(long, Some(zero), Some(zero)), false, None),
         ] {
             assert_eq!(new_health(&online, &contact, LIMIT, &clock).is_some(), !usable, "{contact:?}");
             assert_eq!(new_health(&offline, &contact, LIMIT, &clock).is_some(), usable, "{contact:?}");
             assert_eq!(describe_one_way_failure(&me, &online, &contact, LIMIT), warning);
         }
-        let unknown = contact(now, None, None);
+        let unknown = contact(zero, None, None);
         assert!(new_health(&online, &unknown, LIMIT, &clock).is_none(), "a new leader has not called it yet");
         assert!(new_health(&offline, &unknown, LIMIT, &clock).is_none());
     }

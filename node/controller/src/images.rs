@@ -15,8 +15,8 @@ use crate::{Controller, Wake};
 
 /// Time between two passes.
 const PERIOD: Duration = Duration::from_secs(60);
-/// How long a new leader waits before it first queries image servers. The full update interval would be too long if
-/// leadership changes more often than that.
+/// How long a new leader waits before it first queries image servers. If it waited a full update interval, images
+/// would never be updated in a cluster whose leader changes more often than once per interval.
 const INITIAL_DELAY: Duration = Duration::from_secs(300);
 
 /// Expires and updates images.
@@ -26,13 +26,13 @@ pub struct ImageUpdates {
     clock: Clock,
     /// When the next round begins. A round checks every image with `auto_update` once.
     next_round_at: Option<Instant>,
-    /// Images still to check in this round. Each pass checks one: this is not urgent, and leadership may end in
-    /// between.
+    /// Images still to check in this round. Each pass checks only one image, because updates are not urgent, and this
+    /// member may stop being the leader between two images.
     unchecked_images: Vec<ImageKey>,
 }
 
 impl ImageUpdates {
-    /// Starts with a new round. Users see each check for a newer image as an operation of `tasks`.
+    /// Creates the controller. It runs each check for a newer image as an operation in `tasks`, where users can see it.
     pub fn new(tasks: Arc<TaskContext>, clock: Clock) -> Self {
         ImageUpdates { task_context: tasks, clock, next_round_at: None, unchecked_images: Vec::new() }
     }
@@ -132,7 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn only_cached_ones_that_were_long_unused() {
+    fn only_cached_images_that_were_long_unused_expire() {
+        // In microseconds. A last use at time 0 means that the image was never used.
         const DAY: u64 = 86_400_000_000;
         let images = [
             image("1", true, DAY, 0),

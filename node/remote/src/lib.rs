@@ -2,15 +2,17 @@
 //! (`basalt_backup`) use the same connections.
 //!
 //! ```text
-//!   look  --> simplestreams | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
-//!   pull  --> fetch --bytes--> size and hash of each file --> Import --fingerprint--> rules --> the store
-//!   push  --> the store --multipart--> another server
+//!   look_up --> simplestreams | server (LXD, Incus, Basalt) | direct (one URL)  --> Offer
+//!   pull    --> fetch --bytes--> check size and hash --> Import --> check fingerprint and content --> image store
+//!   push    --> image store --multipart--> another server
 //! ```
+//! An `Offer` describes the image that a server has under a name: its files and, if stated, its fingerprint. An
+//! `Import` holds the downloaded files until they enter this member's image store.
 //!
-//! **Invariants.** Only `https` is allowed. A name is resolved here, each of its addresses is checked ([`guard`]), and
-//! the connection uses exactly the checked address; only a proxy resolves the name again ([`proxy`]). A redirect is a
-//! new URL and is checked in the same way. A file's content is validated only after its hash, if known, has been
-//! verified. An image is stored only if its fingerprint is right.
+//! **Invariants.** Only `https` is allowed. A host name is resolved here, each of its addresses is checked against
+//! server-side request forgery ([`guard`]), and the connection uses exactly the checked address; only a proxy resolves
+//! the name again ([`proxy`]). A redirect is a new URL and is checked in the same way. A file's content is validated
+//! only after its hash, if known, has been verified. An image is stored only if its fingerprint is right.
 //!
 //! **Failure.** Any failure drops the [`Import`](basalt_storage::image::Import), which deletes everything written so
 //! far. The same call may be repeated.
@@ -139,7 +141,8 @@ impl Remotes for NodeRemotes {
     async fn list(&self, server: &str, policy: &ServerPolicy) -> Result<Vec<ListedImage>, PortError> {
         let base_url = Url::parse(server)?;
         guard::check_server(&base_url, policy).map_err(|why| Error::refused(&base_url, why))?;
-        let access = self.access("", policy).await?;
+        let no_pinned_certificate = "";
+        let access = self.access(no_pinned_certificate, policy).await?;
         let products = simplestreams::fetch_products(&self.fetcher, &access, &base_url).await?;
         Ok(simplestreams::list(&products, &base_url, &self.architectures(), basalt_storage::image::squashfs_readable()))
     }
@@ -154,7 +157,7 @@ impl Remotes for NodeRemotes {
         let import = self.image_cache.store.begin_import().await.map_err(Error::Store)?;
         let mut download = download::Download::new(import, self.size_limit(), notify);
         download.download_all(&self.fetcher, &access, offer).await?;
-        // Keep the cache's sweep from removing the files before the image is added to a project.
+        // The cache removes files that no project uses. Protect these until the image is added to a project.
         if let Some(fingerprint) = &offer.fingerprint {
             self.image_cache.protect(fingerprint.clone(), &self.cluster.view());
         }

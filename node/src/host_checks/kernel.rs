@@ -1,4 +1,4 @@
-//! Host checks for the modules, limits and features of the kernel.
+//! The checks of `basalt doctor` for the modules, limits and features of the host's kernel. Each returns its findings.
 
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
@@ -6,7 +6,8 @@ use basalt_types::manual;
 
 use crate::host_checks::host::Host;
 
-/// Modules that no driver probes, each with the severity and the effect of its absence.
+/// Kernel modules that none of Basalt's instance or storage drivers checks for. Each entry has the module's name, the
+/// severity of its absence, and the effect of its absence.
 const MODULES: &[(&str, &str, &str)] = &[
     ("bridge", ERROR, "networks cannot be created"),
     ("veth", ERROR, "containers have no network"),
@@ -115,7 +116,8 @@ pub(crate) fn apparmor(host: &Host) -> Vec<Finding> {
         let remedy = "run `apt-get install apparmor`, and boot with apparmor=1 security=apparmor";
         return vec![Finding::new(WARNING, "apparmor", problem, remedy)];
     }
-    // Before Linux 6.2, no profile that mediates sockets can allow locks on them. Ubuntu has its own code for Unix sockets.
+    // Before Linux 6.2, if AppArmor mediates sockets (`network_v8`), no profile can allow file locks on them. Ubuntu's
+    // kernels are not affected, because they have their own code for Unix sockets (`network/af_unix`).
     let has_feature = |feature: &str| host.has_path(&format!("sys/kernel/security/apparmor/features/{feature}"));
     let denies_locks = has_feature("network_v8")
         && !has_feature("network/af_unix")

@@ -4,7 +4,7 @@ use basalt_types::doctor::Link;
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 use tokio::net::TcpStream;
 
-/// Time limit for a connection, long enough for one lost packet.
+/// Time limit for a connection, long enough for one lost packet to be sent again.
 const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Opens and closes a TCP connection to each of a member's addresses.

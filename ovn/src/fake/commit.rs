@@ -8,8 +8,8 @@ use super::Tables;
 use crate::nb::{Kind, RefType, Table};
 use crate::ovsdb::value::{Atom, Datum, Row};
 
-/// Checks references, deletes unreferenced rows, then checks names. The order matters: an unreferenced row that is
-/// about to be deleted still holds its own references.
+/// Checks references, deletes unreferenced rows, then checks names. The order matters: the references of a row
+/// must be valid even if the row itself is unreferenced, and is therefore about to be deleted.
 pub(super) fn commit(tables: &mut Tables) -> Result<(), String> {
     for (table, uuid) in strongly_referenced(tables) {
         if !exists(tables, table, uuid) {

@@ -1,5 +1,8 @@
 //! Cleans up the instances and volumes that an interrupted restore or trial restore has left. A trial restore tests a
 //! backup by restoring it temporarily.
+//!
+//! In each function, `is_abandoned` gets the member that began a restore or import, and the time at which the instance
+//! or volume was created. It returns whether the restore or import counts as interrupted.
 
 use basalt_model::command::{InstanceCommand, VolumeCommand};
 use basalt_model::instance::{Intent, Origin, Phase, StopMode};
@@ -8,8 +11,7 @@ use basalt_model::reason::{Cause, Reason};
 use basalt_model::volume::{Origin as VolumeOrigin, Stage};
 use basalt_model::{ClusterState, Command, Epoch, InstanceId, NodeId, StateView, Timestamp};
 
-/// Returns the commands that delete the temporary instances and volumes of an interrupted trial restore. `is_abandoned`
-/// decides from the member and the creation time whether a trial was interrupted.
+/// Returns the commands that delete the temporary instances and volumes of an interrupted trial restore.
 pub fn trial_cleanup_commands(
     view: &StateView,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
@@ -32,9 +34,9 @@ pub fn trial_cleanup_commands(
         .collect()
 }
 
-/// Returns the commands that delete the volumes that were restored for an incomplete instance. The instance's owner
-/// either finds the root volume complete, in which case everything is kept, or reports a failure, in which case the
-/// instance is deleted too.
+/// Returns the commands that delete the storage volumes of an instance whose restore was interrupted. If the instance
+/// has failed and has no root volume, it is deleted too. If its owner finds the root volume complete, the volumes lose
+/// their key `volatile.restores`, and everything is kept.
 pub(crate) fn restore_cleanup_commands(
     view: &StateView,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
@@ -58,9 +60,10 @@ pub(crate) fn restore_cleanup_commands(
     commands
 }
 
-/// Returns the commands that delete the instances and volumes whose restore or import has ended without content, and
-/// whether the owners have reported on all candidates. After any other failure there may be data, as with a recovered
-/// instance whose pool is unavailable.
+/// Returns the commands that delete the instances and volumes whose content was expected from a restore or import
+/// (`Origin::External`), but never arrived. Also returns whether the owners have reported on all abandoned restores and
+/// imports. An instance or volume that has failed for any other reason is kept, because it may have data: an example is
+/// an instance that `basalt recover` has recreated, and whose pool is unavailable.
 pub(crate) fn empty_import_cleanup(
     state: &ClusterState,
     is_abandoned: impl Fn(NodeId, Timestamp) -> bool,
@@ -71,6 +74,7 @@ pub(crate) fn empty_import_cleanup(
     for imported_instance in state.instances.values().filter(|imported_instance| {
         imported_instance.spec.origin == Origin::External && !imported_instance.has_root_volume()
     }) {
+        // Epoch 1 is that of the first owner: the instance has been neither moved nor rebuilt.
         let Some((owner, Epoch(1))) = imported_instance.placement.owner() else { continue };
         let is_protected = instance::SECURITY_PROTECTION_DELETE.of(&imported_instance.spec.config);
         if !is_abandoned(owner, imported_instance.created_at)

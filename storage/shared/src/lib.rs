@@ -12,16 +12,19 @@
 //!
 //! **Terms.** The holder of a volume is the one member that may write to it; a member becomes the holder by a claim.
 //! The register is the volume's key-value store in the shared storage. The manifest lists the volume's images and
-//! snapshots. The target of a live migration joins a volume: it opens it before it claims it. The marker names the
-//! cluster and pool that own the storage.
+//! snapshots; to commit a manifest is to store it in the register. A volume's images are the RBD images or files that
+//! hold its data, unlike an unpacked image, from which instances are created. An export makes an image accessible on a
+//! host as a file, and a mapping as a block device. The target of a live migration joins a volume: it opens the volume
+//! before it claims it. The marker is an entry in the storage that names the cluster and pool that own the storage.
 //!
-//! **Invariants.** A writer is recorded, or has locked its file, before it writes. A claim fences all writers of
-//! earlier holders before the volume is used. Only guests change an image in place: everything else makes a new image,
-//! and commits a manifest that names it. Images are removed only after a commit has shown that no other member has
-//! claimed the volume since. Data is destroyed only with the consent of the [`Custodian`].
+//! **Invariants.** Before a process writes to an image, it is recorded in the register as a Ceph client, or has locked
+//! the image's file. A claim fences (cuts off from the storage) all writers of earlier holders before the volume is
+//! used. Only guests change an image in place: everything else makes a new image, and commits a manifest that names it.
+//! Images are removed only after a commit has shown that no other member has claimed the volume in the meantime. Data
+//! is destroyed only with the consent of the [`Custodian`].
 //!
 //! **Failure.** Every call can be repeated after a crash or an error. `list` and `find` answer from the local records.
-//! After a timeout, calls fail at once until a probe succeeds.
+//! After a timeout, calls fail at once until a probe finds that the storage is reachable again.
 
 mod attach;
 mod backend;
@@ -93,7 +96,7 @@ pub trait Custodian: Send + Sync + Debug {
     /// Whether another member has opened the pool, so that the storage must already have its marker.
     fn is_open_elsewhere(&self) -> bool;
 
-    /// Whether no guest runs with the volume, or is about to.
+    /// Whether the volume is neither used by a running guest nor needed by a guest that is about to start.
     fn is_idle(&self, id: VolumeId) -> bool;
 }
 
@@ -109,7 +112,7 @@ pub struct Member {
     pub may_use_kernel_client: bool,
 }
 
-/// An open shared pool. A process must have only one instance per pool directory.
+/// An open shared pool. A process must have only one `SharedPool` for each pool directory.
 #[derive(Debug)]
 pub struct SharedPool {
     weak_self: Weak<Self>,
@@ -135,8 +138,10 @@ impl SharedPool {
         let directory = host.pool_dir(&settings.name);
         let records =
             Records::read(directory.join("records")).map_err(|error| backend.io_error("read records", error))?;
-        // A member that has mounted a different NFS export must not create a second pool there.
-        backend.check_ownership(records.volume_ids().is_empty() && !member.custodian.is_open_elsewhere()).await?;
+        // Only a new pool may mark unmarked storage as its own. Otherwise, a member that has mounted the wrong NFS
+        // export would create a second pool there.
+        let is_new_pool = records.volume_ids().is_empty() && !member.custodian.is_open_elsewhere();
+        backend.check_ownership(is_new_pool).await?;
         let make_directories = move || {
             // `volumes` must be searchable by the unprivileged user ids of guests.
             for (name, mode) in [("records", 0o700), ("volumes", 0o711), ("devices", 0o700), ("tmp", 0o700)] {
@@ -145,13 +150,13 @@ impl SharedPool {
             // Canonicalize, because paths are compared with those in the mount table.
             directory.canonicalize()
         };
-        let base = backend.run_blocking("make directories", make_directories).await?;
+        let local_directory = backend.run_blocking("make directories", make_directories).await?;
         let pool = Arc::new_cyclic(|weak_self: &Weak<Self>| SharedPool {
             weak_self: weak_self.clone(),
             settings,
             backend,
             member,
-            local_directory: base,
+            local_directory,
             records: Arc::new(records),
             locks: KeyedLocks::default(),
             scratch: scratch::ScratchRegistry::default(),
@@ -185,8 +190,8 @@ impl SharedPool {
 
 /// Removes a pool with its unpacked images. Refused while it has volumes. Succeeds if the pool does not exist.
 ///
-/// Every member calls this function, possibly much later. The empty OSD pool or directory is therefore kept: it may be
-/// in use again by then.
+/// Every member calls this function, possibly long after the pool was deleted. The empty OSD pool or directory is
+/// therefore kept: it may be in use again by then.
 pub async fn remove(host: &StorageHost, settings: &Settings) -> Result<(), Error> {
     let backend = settings.new_backend(host);
     let directory = host.pool_dir(&settings.name);

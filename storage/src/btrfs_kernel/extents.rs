@@ -1,7 +1,7 @@
 //! Identifies the content of a part of a file without reading it.
 //!
 //! Btrfs never overwrites an extent, so its address and the transaction that wrote it identify its content for the life
-//! of the file system. Two states can therefore be compared after the snapshot of the first one has been deleted.
+//! of the file system. Two states of a volume can therefore be compared even after the older one has been deleted.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs::File;
@@ -17,9 +17,9 @@ use crate::btrfs_kernel::call::{self, Item, read_u64_at};
 
 /// The tree id that makes a search use the tree of the open file.
 const OWN_TREE: u64 = 0;
-/// The kind of a `struct btrfs_file_extent_item`.
+/// The key type of the tree items that hold a `struct btrfs_file_extent_item`.
 const EXTENT_DATA: u32 = 108;
-/// Inline data is at most one sector.
+/// The maximum size of inline data, in bytes. It is at most one sector, and a sector has at most 64 KiB.
 const LARGEST_INLINE: u64 = 64 << 10;
 /// Size of the file range whose extents are loaded at a time.
 const WINDOW_BYTES: u64 = 256 << 20;
@@ -32,6 +32,7 @@ pub struct Extents {
     filesystem_id: [u8; 16],
     /// Extents that start before this offset have been loaded.
     loaded_up_to: u64,
+    /// The loaded extents, in order, without those that end before the last requested range.
     pending: VecDeque<Extent>,
 }
 
@@ -73,13 +74,15 @@ impl Extents {
         {
             return Ok(None);
         }
-        // Unwritten data has no extents, and the number of an uncommitted transaction may be used again after a crash.
+        // Flush the file system first: unwritten data has no extents, and the number of an uncommitted transaction may
+        // be used again after a crash.
         syncfs(&file)?;
         let filesystem_id = call::filesystem_id(&file)?;
         Ok(Some(Extents { file, inode: metadata.ino(), filesystem_id, loaded_up_to: 0, pending: VecDeque::new() }))
     }
 
-    /// Returns bytes that are equal only for equal content, if that is known. Ranges must be requested in order.
+    /// Returns an identifier of the content in `byte_range`: equal identifiers imply equal content. Returns `None` if
+    /// the range has inline data. Ranges must be requested in ascending order.
     pub fn content_identity(&mut self, byte_range: Range<u64>) -> io::Result<Option<Vec<u8>>> {
         let Range { start, end } = byte_range;
         while self.loaded_up_to < end {
@@ -117,6 +120,7 @@ impl SharedExtents {
             return Ok(0);
         }
         let items = call::search_items(file, OWN_TREE, file.metadata()?.ino(), EXTENT_DATA, 0..=u64::MAX - 1)?;
+        // Yields the address (element 1 of the identity) and the range of each extent.
         let list_extents =
             || items.iter().filter_map(Extent::parse).filter_map(|extent| Some((extent.identity?[1], extent.range)));
         let repeated_extents = list_extents().filter(|(address, _)| self.0.contains(address));

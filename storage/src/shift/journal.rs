@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{IdShift, capability};
 use crate::confined::{NodeKind, Tree, Visit};
 
-/// Name of the journal, next to the root.
+/// File name of the journal. It is in the volume's directory, next to the guest's root file system.
 pub(super) const FILE: &str = "idmap.journal";
 const SET_ID_BITS: u32 = 0o6000;
 
@@ -23,8 +23,8 @@ struct ClearedBits {
     capability: Option<Vec<u8>>,
 }
 
-/// Writes the journal of a tree that has no incomplete shift. The journal is durable on return. `volume` is the
-/// directory that holds the journal, and `tree` is the root file system in it.
+/// Writes the journal, which is durable on return. `volume` is the directory that holds the journal, and `tree` is the
+/// root file system in it. `tree` must not be partly shifted, because some of its bits would already be cleared.
 pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     remove(volume)?;
     let mut out = BufWriter::new(volume.create(FILE, 0o600)?);
@@ -44,7 +44,8 @@ pub(super) fn write(volume: &Tree, tree: &Tree) -> io::Result<()> {
     out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
 }
 
-/// Restores the saved modes and capabilities, with the capabilities translated to the new root id.
+/// Restores the saved modes and capabilities. A file capability names the root user of its user namespace, so that uid
+/// is translated by `id_shift`.
 pub(super) fn apply(volume: &Tree, tree: &Tree, id_shift: IdShift) -> io::Result<()> {
     for line in BufReader::new(volume.open_file(FILE)?).lines() {
         let record: ClearedBits = serde_json::from_str(&line?)?;

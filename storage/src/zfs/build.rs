@@ -1,7 +1,7 @@
 //! Builds a ZFS volume one state at a time: the content of each snapshot, then the current content. The volume under
 //! construction is a temporary dataset below the dataset `views`. Once it is complete, it is renamed and becomes a new
 //! volume, or [replaces](super::place) an existing one, or refreshes (updates) an existing one.
-//! [Replicas](super::follow) are instead updated in place.
+//! [Replicas](super::follow), which change only by receiving snapshots of another volume, are instead updated in place.
 
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
@@ -37,8 +37,7 @@ pub(super) struct ZfsBuild {
     pub(super) has_size_limit: bool,
     /// Where the last `zfs send` stream was interrupted, if it was.
     pub(super) interruption: Option<Interruption>,
-    /// A guard that has the dataset destroyed after it is dropped, unless the dataset has become the volume. It is
-    /// unrelated to a member's lease.
+    /// When this guard is dropped, the dataset is queued for destruction, unless it has become the volume.
     pub(super) cleanup_guard: Lease,
 }
 
@@ -84,7 +83,7 @@ impl ZfsStore {
             },
         };
         let dataset = self.dataset_names.new_view();
-        let lease = self.cleanup_guard(dataset.clone());
+        let cleanup_guard = self.cleanup_guard(dataset.clone());
         // If the base's disk is a file and not a zvol, it stays a file.
         let makes_zvol = self.makes_zvol(new_volume.content) && base.as_ref().is_none_or(|base| base.has_zvol);
         let store = self.clone();
@@ -100,7 +99,7 @@ impl ZfsStore {
             makes_zvol,
             has_size_limit: true,
             interruption: None,
-            cleanup_guard: lease,
+            cleanup_guard,
         };
         Ok(PreparedBuild::New(Box::new(build).in_place_if_replica().await?))
     }
@@ -132,7 +131,7 @@ impl ZfsBuild {
         let stamps = self.store.new_stamps(&self.new_volume);
         let base = base.name();
         let properties = stamps.properties();
-        // This keeps the base from being moved or removed while it is cloned.
+        // The lock keeps the base from being moved or removed while it is cloned.
         let origins_guard = self.store.origins_lock.read().await;
         if let Err(error) = zfs.try_run(argv::clone(&base, &self.dataset, &properties)).await {
             return Err(zfs.clone_error(error, &base, &properties).await);
@@ -162,7 +161,7 @@ impl ZfsBuild {
         let directory = self.dataset.mount_point.clone();
         spawn_blocking("check state", move || disk::refuse_links(&directory, ORIGIN_IN_ERRORS)).await??;
         if self.makes_zvol {
-            self.store.move_to_zvol(&self.dataset, None, self.new_volume.block_size).await?;
+            self.move_disk_file_to_zvol().await?;
         }
         if !self.store.has_zvol(&self.dataset).await? {
             let content = self.new_volume.content;
@@ -174,17 +173,25 @@ impl ZfsBuild {
         disk::check_content(Content::Block, self.new_volume.content, ORIGIN_IN_ERRORS)
     }
 
-    /// Makes the complete dataset the volume.
+    /// Moves the disk, if it is a file, into a zvol of the same size.
+    async fn move_disk_file_to_zvol(&self) -> Result<(), Error> {
+        let new_size = None;
+        self.store.move_to_zvol(&self.dataset, new_size, self.new_volume.block_size).await
+    }
+
+    /// Turns the complete dataset into the volume.
     async fn install(&mut self) -> Result<Attached, Error> {
         self.ensure_dataset().await?;
         self.validate_state().await?;
         let store = &self.store;
         let new_volume = &self.new_volume;
-        store.check_and_resize(&self.dataset, new_volume, 0, ORIGIN_IN_ERRORS).await?;
+        let min_disk_bytes = 0;
+        store.check_and_resize(&self.dataset, new_volume, min_disk_bytes, ORIGIN_IN_ERRORS).await?;
         if !self.has_size_limit && new_volume.content == Content::Files {
             let limits =
                 Quotas::of_files(new_volume.size, Accounting { reserves_space: false, ..new_volume.size_accounting });
-            store.set_quotas(&self.dataset.name, Quotas::default(), limits).await?;
+            let old_limits = Quotas::default();
+            store.set_quotas(&self.dataset.name, old_limits, limits).await?;
         }
         store.sync(&self.dataset).await?;
         store.mark_complete(new_volume, &self.dataset).await?;
@@ -217,6 +224,7 @@ impl Build for ZfsBuild {
             if keep_content {
                 disk::refuse_links(&directory, ORIGIN_IN_ERRORS)?;
             } else {
+                // `clearing_protection` allows the removal of immutable and append-only files.
                 let result = Tree::open(&directory)
                     .and_then(|tree| tree.clearing_protection().clear())
                     .and_then(|()| make_empty(&directory, &new_volume));
@@ -232,7 +240,7 @@ impl Build for ZfsBuild {
             if self.store.has_zvol(&self.dataset).await? {
                 self.store.set_zvol_size(&self.dataset, size).await?
             } else {
-                self.store.move_to_zvol(&self.dataset, None, self.new_volume.block_size).await?
+                self.move_disk_file_to_zvol().await?
             }
         }
         let attached = self.store.attach(&self.dataset).await?;

@@ -40,6 +40,7 @@ pub(crate) async fn publish(context: &Context, args: Publish) -> Result<()> {
     let client = context.client()?;
     let body = build_request(&client, &args).await?;
     let start_result = client.publish_image(&body).await;
+    // `running::PUBLISH` is the message with which the server refuses to publish a running instance.
     if !state::is_refused_as_running(&start_result, running::PUBLISH) {
         return wait_and_set_aliases(context, &client, &args, start_result).await;
     }
@@ -81,7 +82,7 @@ async fn wait_and_set_aliases(
     let final_operation = context.wait_for(client, &operation, &format!("Publishing {}", args.instance)).await?;
     let fingerprint = fingerprint_of(&final_operation)?;
     if args.reuse {
-        set_aliases(client, &fingerprint, &args.alias, true).await?;
+        set_aliases(client, &fingerprint, &args.alias, args.reuse).await?;
     }
     context.report_success(format!("Published {fingerprint}"))
 }

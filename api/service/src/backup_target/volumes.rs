@@ -11,7 +11,8 @@ use crate::instance::import::new_volumes::{NewVolumes, volume_restore_error};
 
 const RESTORE_WITHOUT_VOLUMES_HINT: &str = "basalt backup restore --instance-only";
 
-/// Plans the restore of the volumes that `index` lists.
+/// Plans the restore of the volumes that `index` lists. With `verifies_content`, each restore fails unless its result
+/// matches the saved data.
 pub(super) async fn plan_volume_restores(
     call: &Call,
     backup_target: &BackupTargetName,

@@ -1,8 +1,9 @@
 //! Fencing of a lost member: an operator declares that its host is off, and other members take over the instances for
 //! which they have standby copies.
 //!
-//! The leader chooses the targets (see `basalt_model::failover`). The operation only monitors the failover, which
-//! continues if the member that runs the operation dies.
+//! The leader chooses the new owners (see `basalt_model::failover`). The operation only monitors the failover, which
+//! continues if the member that runs the operation dies. A client can review the plan first and send it with its
+//! request. The leader then prefers the new owners in that plan, which are stored as `PlannedMembers`.
 
 use std::collections::BTreeMap;
 
@@ -63,6 +64,7 @@ pub(crate) async fn fence_member(call: Call, member: Member, reviewed_plans: Opt
 /// Returns the failover plan for each instance of the member, assuming that it is off. The member may still be online.
 pub(crate) async fn plan(call: Call, member: Member) -> ObjectResult<Vec<Plan>> {
     let copies = call.ports.telemetry.standby_copies().await;
+    // Disregard any plan that was confirmed earlier.
     let view = confirmed::with_planned_members(&call.view, member.id, PlannedMembers::new());
     outcome::without_etag(forecast(&call, &view, &member, copies))
 }
@@ -76,6 +78,8 @@ fn forecast(
     mut copies: BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
 ) -> Vec<Plan> {
     let lost_instances: Vec<&Instance> = view.undeleted_instances_on(member.id).collect();
+    // An instance in shared pools needs no standby copy. Each member that can take it over counts as having a copy of
+    // age 0.
     copies.extend(basalt_scheduler::shared_copies(view, &lost_instances));
     let mut fenced_state = simulate_fence(call, member);
     let mut takeovers = Vec::new();
@@ -117,6 +121,7 @@ fn simulate_fence(call: &Call, member: &Member) -> Result<ClusterState, String> 
 fn simulate_takeover(state: &mut ClusterState, id: InstanceId, target: NodeId) -> Result<NodeId, String> {
     let owner = state.instances.get(&id).and_then(|instance| instance.placement.owner());
     let (_, epoch) = owner.ok_or("it is not on a member yet")?;
+    // `round` identifies the leader's current series of failover decisions. Commands of other rounds are refused.
     let command = FailoverCommand::TakeOver { id, epoch, to: target, round: state.failover.round };
     state.apply(&Command::Failover(command)).map_err(|refusal| refusal.to_string())?;
     Ok(target)

@@ -68,7 +68,8 @@ pub(crate) fn build_spec(
         Some(names) => names.clone(),
         None => source_spec.profiles.iter().map(ToString::to_string).collect(),
     };
-    // A snapshot may refer to objects that have since been deleted, and clients send those references back.
+    // A snapshot may refer to profiles and other objects that have since been deleted. Clients repeat the snapshot's
+    // configuration in their request, so such a reference is dropped even if the request has it.
     let broken_devices = adapt::devices_with_deleted_targets(&call.view, &instance.project, &source_spec);
     let mut unusable_devices = devices.clone();
     unusable_devices.retain(|name, device_config| {
@@ -82,7 +83,7 @@ pub(crate) fn build_spec(
     let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
     let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
     let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
-    // Remove the source's fixed addresses that the copy cannot use. A refreshed copy keeps its own.
+    // Remove the source's fixed IP addresses that the copy cannot use. A refreshed copy keeps its own fixed addresses.
     address::keep_own_addresses(
         &mut devices,
         &address::unavailable_addresses(&call.view, project, &source_spec.devices),
@@ -104,8 +105,9 @@ pub(crate) fn build_spec(
     };
     // Remove or disable the devices that refer to deleted objects.
     set_aside::disable_own_devices(&call.view, project, &mut spec, unusable_devices.keys());
-    // Preserve the traffic filters and security keys that the source has from its profiles. Another project has
-    // different profiles, and the settings of a deleted profile are known only from the instance.
+    // Preserve the traffic filters and `security.*` keys that the source has from its profiles. The copy could lose
+    // them, because profiles of the same name may differ in another project. If a profile of the source snapshot has
+    // been deleted, its settings are unknown, and those of the current instance are used instead.
     let has_same_profiles = body
         .profiles
         .as_ref()
@@ -128,6 +130,7 @@ pub(crate) fn build_spec(
     if call.view.root_disk(project, &spec).is_none() {
         adapt::keep_root_disk(&call.view, &instance.project, &instance.spec, &mut spec);
     }
+    // Validate the spec as a whole, and assign MAC addresses.
     spec::complete(&call.view, project, spec, Some(&source_spec))
 }
 
@@ -156,7 +159,8 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
         .collect())
 }
 
-/// Returns a warning if `copy` is in a different project from its source, and is therefore missing an interface.
+/// Returns a warning if `copy` is in a different project from its source, and therefore lacks a network interface
+/// that the source has.
 pub(crate) fn lost_interface_warning(view: &StateView, copy: &Instance) -> Option<String> {
     let Origin::Copy(copy_origin) = &copy.spec.origin else { return None };
     let source = view.instances.get(&copy_origin.source)?;
@@ -174,9 +178,9 @@ pub(crate) fn assign_snapshot_ids(call: &Call, source: &Instance) -> Vec<(Snapsh
     ready_snapshots.map(|s| (s.id, SnapshotId(uuid::Uuid::now_v7()))).collect()
 }
 
-/// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image and the addresses that the
-/// request sets. Clients send the source's configuration back, so an address that equals the source's does not count as
-/// requested.
+/// Whether the copy keeps a config key. Of the volatile keys, it keeps only the base image, and the editable keys
+/// (such as MAC addresses) that the request sets. Clients repeat the source's configuration in their request, so a
+/// value that equals the source's does not count as requested.
 fn keeps_key(key: &str, requested_config: &Map, source_config: &Map) -> bool {
     match instance::VOLATILE.wildcard_part(key) {
         None => true,

@@ -1,4 +1,5 @@
-//! Warnings that the cluster stores, see `basalt_model::warning`.
+//! Requests that list, acknowledge and delete the warnings in the cluster state. A warning's `cause` identifies it: it
+//! consists of the kind of problem, and the member, project and object (`entity`) that are affected.
 
 use basalt_model::command::WarningCommand;
 use basalt_model::warning::{Status, Warning};
@@ -47,7 +48,7 @@ fn compute_etag(warning: &Warning) -> String {
     etag::of(&warning.status)
 }
 
-/// Lists the warnings of all projects and those without one; with `project=`, only those of that project.
+/// Lists all warnings, including those that belong to no project. With `project=`, lists only those of that project.
 pub async fn list(call: Call, filter: Filter) -> ListResult<wire::Warning> {
     let project_filter: Option<ProjectName> = call.parameters.project.as_deref().map(|_| call.project()).transpose()?;
     let warnings =

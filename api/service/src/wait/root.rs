@@ -1,4 +1,4 @@
-//! Waits for root file systems that are moved, rebuilt or restored.
+//! Waits until an instance has been moved, or its root file system has been rebuilt or restored from a snapshot.
 
 use basalt_model::instance::{Instance, Intent, LiveStage, Phase, Report};
 use basalt_model::reason::Cause;
@@ -48,9 +48,10 @@ pub async fn moved(
         let (owner, epoch) = instance.placement.owner()?;
         let member = view.members.get(&owner)?.name.as_str();
         let has_moved = epoch >= new_epoch;
+        // Note when the move was first seen to have ended, for the calculation of the downtime.
         cutover.record_commit(Instant::now());
-        let is_settling = is_live && !instance.is_settled();
-        if is_settling && view.is_online(owner) {
+        let awaits_report = is_live && !instance.is_settled();
+        if awaits_report && view.is_online(owner) {
             handle.set_progress(
                 PROGRESS_KEY,
                 if has_moved { "Starting the instance" } else { "Recovering the instance" },
@@ -60,7 +61,7 @@ pub async fn moved(
         if !has_moved {
             return Some(Err(aborted_move_error(instance, member, view.is_online(owner))));
         }
-        if is_settling {
+        if awaits_report {
             let state = describe_offline_state(instance);
             return Some(Err(Error::Unavailable(format!(
                 "The instance was moved to {member}, which is offline. {state}"
@@ -125,7 +126,7 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
         let Some(instance) = view.instances.get(&id) else {
             return Some(Err(Error::Refused("the instance was deleted meanwhile".into())));
         };
-        // A later request replaced the rebuild, which is possible only after it has succeeded or failed.
+        // Another epoch means that a later request has begun, which is possible only after this rebuild has ended.
         if instance.placement.owner().is_none_or(|(_, current_epoch)| current_epoch != epoch) {
             return Some(Ok(()));
         }
@@ -136,8 +137,8 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
             handle.set_progress(PROGRESS_KEY, "Rebuilding the root file system");
             return None;
         };
-        // A failed rebuild can leave the old root file system in place (`kept_root_epoch`). `report.is_root_created`
-        // holds for the old one too.
+        // A failed rebuild can leave the old root file system in place (`kept_root_epoch`). In that case too,
+        // `report.is_root_created` is true.
         let unchanged_note = if instance.pending.kept_root_epoch.is_some() { ", which stays as it was" } else { "" };
         match (report.is_root_created, report.phase) {
             (true, _) if unchanged_note.is_empty() => Some(Ok(())),
@@ -151,7 +152,8 @@ pub async fn rebuilt(tasks: &TaskContext, id: InstanceId, epoch: Epoch, handle: 
     with_transfer_progress(tasks, handle, PROGRESS_KEY, id.into(), rebuild_end).await
 }
 
-/// Waits until the restore with the number `request` has ended, and the guest has reached `desired_phase`.
+/// Waits until the owner has handled the request with the number `request`, and the guest has reached `desired_phase`.
+/// That request is the restore or, if the instance was running, the start that follows the restore.
 ///
 /// # Errors
 /// The instance has kept its old content, its guest could not be started, or its owner is offline.

@@ -7,7 +7,7 @@ use super::{deferred_request_error, owner_offline_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
-/// Waits until a snapshot is taken. If the owner reports that it has failed, deletes its record.
+/// Waits until a snapshot is taken. If the owner reports a failure, deletes the snapshot's record.
 ///
 /// # Errors
 /// The owner could not take the snapshot, or is offline.
@@ -24,7 +24,8 @@ pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: Snapshot
         Some(Stage::Deleting) | None => Some(Err(Error::Refused("the snapshot was deleted meanwhile".into()))),
     })
     .await;
-    // If this fails, the record is harmless: its name is free, and the leader removes it after a while.
+    // If the record cannot be deleted, it does no harm: the name of a failed snapshot can be used again, and the leader
+    // removes the record after a while.
     if let Some(delete_command) = delete_command
         && let Err(error) = tasks.propose(delete_command).await
     {

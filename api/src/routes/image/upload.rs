@@ -1,4 +1,7 @@
 //! `POST /1.0/images`: one file, or the two files of a split image as multipart. Bytes go directly to the image store.
+//!
+//! An untrusted caller, such as another server, needs a secret. A trusted client obtains that secret beforehand, with a
+//! request that announces the image and its options.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +33,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        // The rule is not `Access::ProjectWithOwn`, because a project that shares the images of the default project may
-        // cache downloads there.
+        // `Access::ProjectWithOwn` would refuse the restricted clients of a project that has no images of its own. They
+        // are admitted, because such a project may cache downloads among the images of the default project.
         Route::post(
             "/1.0/images",
             Access::ProjectsOrSecret,
@@ -84,8 +87,8 @@ async fn post(call: HttpCall) -> Reply {
     };
     if let Err(error) = receive_result {
         drop(upload);
-        // A client that is still sending would see a broken connection instead of the reason. Counting zero bytes tests
-        // whether the quota is exceeded.
+        // If the disk is full or the quota is exceeded, read the rest of the body first. Otherwise a client that is
+        // still sending would see a broken connection instead of the error. Counting zero bytes only tests the quota.
         if matches!(error, Error::NoSpace(_)) || tally.quota.count_bytes(0).is_err() {
             discard(&mut body).await;
         }
@@ -115,7 +118,7 @@ fn prepend_chunk(first_chunk: Bytes, body: BodyDataStream) -> Body {
 
 /// Adds an image from a source other than the body.
 async fn add_from_source(call: HttpCall, body: Body) -> Reply {
-    let (request, _reservation) = call.api.body_buffers.read(&call.caller, Request::new(body)).await?;
+    let (request, _memory_reservation) = call.api.body_buffers.read(&call.caller, Request::new(body)).await?;
     let post: Post = read_json(request.into_body()).await?;
     match source::post((*call).clone(), post.clone()).await {
         Err(Error::ForwardTo(node)) => forward_to_owner(&call, node, &post).await,
@@ -236,7 +239,7 @@ async fn receive_split(
     if received_parts.contains("metadata") { Ok(()) } else { Err(Error::invalid("body", "has no part named metadata")) }
 }
 
-/// Forwards the request to the member that has the root file system.
+/// Forwards a request to create an image from an instance to `node`, the instance's owner.
 async fn forward_to_owner(call: &HttpCall, node: NodeId, post: &Post) -> Reply {
     let body = serde_json::to_vec(post).map_err(|e| Error::Internal(e.to_string()))?;
     let uri = format!("/1.0/images?project={}", call.project()?);

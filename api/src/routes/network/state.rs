@@ -1,5 +1,7 @@
 //! Routes for the live state of a network on a member, for its DHCP leases, and for waiting until a member has applied
 //! a change.
+//!
+//! `Access::Projects` also admits restricted clients. The target of a request is the member in its `target=` parameter.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -53,8 +55,8 @@ async fn get_apply_errors(call: HttpCall, part: String, version: String) -> Repl
     let apply_result =
         tokio::time::timeout(apply_timeout(part), call.await_applied_locally(part, Version(version))).await;
     let mut errors = apply_result.unwrap_or_else(|_| Err("no answer".into())).map_err(Error::Unavailable)?;
-    // Restricted clients change only networks of their own projects, and must learn nothing about others. Guests are
-    // not filtered here: the requesting member reduces those that its client may not see to a count.
+    // Restricted clients change only networks of their own projects, and must learn nothing about others. Errors of
+    // guests are not filtered here: the requesting member does that, and tells its client only how many it has hidden.
     errors.retain(|network, _| {
         let id = NetworkKey::try_from(network.clone());
         let may_see = |id: NetworkKey| {

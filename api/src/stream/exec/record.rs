@@ -1,5 +1,5 @@
-//! Runs programs without websockets. Their output is discarded, or recorded in memory for later download. Recordings
-//! are bounded, and lost when the agent restarts.
+//! Runs programs in guests, for exec requests that use no websockets. The output is discarded, or recorded in memory
+//! for later download. Recordings are limited in size and number, and are lost when the agent restarts.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ pub(crate) async fn run_recorded(
     let GuestIo::Pipes { stdin, stdout, stderr } = io else {
         return Err(Error::Internal("expected pipes for a program without a terminal".into()));
     };
-    // Close stdin, so that the program reads the end at once.
+    // Close stdin, so that the program reads end-of-file at once.
     drop(stdin);
     let exited = CancellationToken::new();
     let wait_for_exit = async {

@@ -1,5 +1,5 @@
 //! The owner's side of a volume transfer: checks the request, locks the volume on this host, and prepares it for
-//! sending.
+//! sending. An export is such a locked and prepared volume, and lasts until the transfer ends.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub struct VolumeSender {
     pub pools: Arc<Pools>,
     pub drivers: Drivers,
     pub supervisor: Supervisor,
-    /// Set by the agent, which is created later and owns this sender.
+    /// Pauses guests. The agent sets this field afterwards, because the agent is created after this sender and owns it.
     pub freezer: OnceLock<Weak<dyn Freezer>>,
 }
 
@@ -58,9 +58,9 @@ fn source_volume(view: &ClusterState, id: VolumeId) -> Result<Volume<'_>, StepEr
 #[async_trait]
 impl VolumeProvider for VolumeSender {
     async fn export_volume(&self, request: &Request) -> Result<VolumeExport, Refusal> {
-        let Request { source_volume: source, epoch, content_snapshot: point, target_epoch, .. } = *request;
-        let volume_request = VolumeRequest { source_volume: source, epoch, content_snapshot: point, target_epoch };
-        // `is_temporary` means that the cause is temporary, so that the receiver retries.
+        let Request { source_volume: source, epoch, content_snapshot, target_epoch, .. } = *request;
+        let volume_request = VolumeRequest { source_volume: source, epoch, content_snapshot, target_epoch };
+        // The receiver retries after a temporary refusal.
         let to_refusal = |error: StepError| Refusal { is_temporary: error.is_transient(), why: error.to_string() };
         let (pool, mut store) = self.check_and_find_pool(&volume_request).await.map_err(to_refusal)?;
         let view = self.cluster.view();
@@ -69,7 +69,8 @@ impl VolumeProvider for VolumeSender {
         }
         let pool = view.pools.get(&pool);
         let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
-        // Wait for earlier readers: a slow one would keep the guest down during the cutover. See `check_not_moving`.
+        // Wait for readers that locked the volume before the move began; `check_not_moving` refuses later ones. The
+        // cutover needs the exclusive lock, so a slow reader would prolong the guest's downtime.
         while is_precopy_round(request) && self.pools.volume_lock(source).try_write().is_none() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -79,40 +80,45 @@ impl VolumeProvider for VolumeSender {
         }
         let has_layers = !has_instant_clones && store.has_layers(source).await;
         // `Freeze` says whether a snapshot is sent instead of the volume's current content: `Keep` also keeps it as the
-        // base of the next round, and `Taken` is one that exists already. The flag of `lock_for_reading` allows running
-        // VMs.
-        let (volume_lock, freeze) = match self.lock_for_reading(&volume_request, false).await {
+        // base of the next round, and `Taken` names a snapshot that exists already.
+        let allow_running_vms = false;
+        let (volume_lock, snapshot_policy) = match self.lock_for_reading(&volume_request, allow_running_vms).await {
             // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if has_instant_clones || has_layers => {
-                (self.lock_for_reading(&volume_request, true).await.map_err(to_refusal)?, Freeze::Always)
+                let allow_running_vms = true;
+                (self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?, Freeze::Always)
             }
             // Data that changes during this round is sent again in the next.
             Err(StepError::Refused(_)) if is_precopy_round(request) => {
-                (self.lock_for_reading(&volume_request, true).await.map_err(to_refusal)?, Freeze::Never)
+                let allow_running_vms = true;
+                (self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?, Freeze::Never)
             }
             lock_result => {
                 (lock_result.map_err(to_refusal)?, if has_instant_clones { Freeze::IfPossible } else { Freeze::Never })
             }
         };
         let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
-        let has_more_rounds = is_precopy_round(request) && has_files && common_native_format(&store, request).is_some();
-        let freeze = if has_more_rounds { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { freeze };
-        // The ids differ for a copy. Only the target of a move keeps the volume's id.
+        let keeps_base = is_precopy_round(request) && has_files && common_native_format(&store, request).is_some();
+        let snapshot_policy =
+            if keeps_base { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { snapshot_policy };
         let mut transfer_snapshot = None;
+        // Different ids mean that the volume is copied. In a move, the volume keeps its id.
         if request.destination_volume != request.source_volume {
             self.check_not_moving(source).map_err(to_refusal)?;
-            if point.is_none() {
+            if content_snapshot.is_none() {
+                // `Recurrence::Once` tells the pool that it need not keep files to speed up a later snapshot.
                 transfer_snapshot =
                     self.snapshot_if_written(&store, source, Recurrence::Once).await.map_err(to_refusal)?;
             }
         }
-        let freeze =
-            transfer_snapshot.as_ref().map_or(freeze, |transfer_snapshot| Freeze::Taken(transfer_snapshot.snapshot));
+        let snapshot_policy = transfer_snapshot
+            .as_ref()
+            .map_or(snapshot_policy, |transfer_snapshot| Freeze::Taken(transfer_snapshot.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
         Ok(VolumeExport {
             store,
-            snapshot_policy: freeze,
+            snapshot_policy,
             rate_limit: rate,
             compress,
             lock: Box::new((transfer_snapshot, volume_lock)),
@@ -120,7 +126,8 @@ impl VolumeProvider for VolumeSender {
     }
 
     /// Completes when the export must end. For a move, that is when the move ends: if the target is lost, for example,
-    /// the guest may have to restart here. For a copy, it is when the copy becomes inconsistent.
+    /// the guest may have to restart here. For a copy without a snapshot, it is when a guest starts with the volume,
+    /// which makes the copy inconsistent.
     async fn until_recalled(&self, request: &Request) {
         if request.target_epoch.is_none() && !is_precopy_round(request) {
             return self.until_inconsistent(request).await;
@@ -156,18 +163,19 @@ impl VolumeSender {
         Ok(self.pools.get(&pool)?.volumes.usage(id).await?)
     }
 
-    /// Locks a volume of this host that another server copies: its current content, or the snapshot `point`. Also
+    /// Locks a volume of this host that another server copies: its current content, or `content_snapshot`. Also
     /// returns the volume's epoch and its pool.
     pub async fn start_export(
         &self,
         id: VolumeId,
-        point: Option<SnapshotId>,
+        content_snapshot: Option<SnapshotId>,
     ) -> Result<(Epoch, Store, VolumeGuard), StepError> {
         let owner = source_volume(&self.cluster.view(), id)?.owner();
         let (_, epoch) = owner.ok_or("the volume to be copied is not on a member yet")?;
-        let volume_request = VolumeRequest { source_volume: id, epoch, content_snapshot: point, target_epoch: None };
+        let volume_request = VolumeRequest { source_volume: id, epoch, content_snapshot, target_epoch: None };
         let (_, store) = self.check_and_find_pool(&volume_request).await?;
-        let volume_lock = self.lock_for_reading(&volume_request, false).await?;
+        let allow_running_vms = false;
+        let volume_lock = self.lock_for_reading(&volume_request, allow_running_vms).await?;
         self.check_not_moving(id)?;
         Ok((epoch, store, volume_lock))
     }
@@ -179,7 +187,7 @@ impl VolumeSender {
         let shutdown = self.supervisor.shutdown().clone();
         let cluster = self.cluster.clone();
         let pools = self.pools.clone();
-        let scratch = self.temporary_snapshots();
+        let temporary_snapshots = self.temporary_snapshots();
         let store = store.clone();
         self.supervisor.spawn("snapshot of a round", OnPanic::Log, async move {
             let lock_after_move = async {
@@ -188,17 +196,22 @@ impl VolumeSender {
                     while moving_instance(&view, volume).is_some() {
                         view = cluster.changed_since(view.version).await;
                     }
-                    // Queueing for the lock would keep the guest from starting.
+                    // Wait until the lock is free instead of queueing for it: a queued request would block the start
+                    // of the guest.
                     let volume_lock = pools.volume_lock(volume).lock_for_snapshot_when_idle().await;
                     if moving_instance(&cluster.view(), volume).is_none() {
                         return volume_lock;
                     }
                 }
             };
+            // If `store` lacks the volume, no other pool has it, and the snapshot's record is removed.
+            let is_only_pool = true;
             tokio::select! {
-                // The next agent finds the snapshot's record.
+                // After a restart, the agent finds the snapshot by its record, and removes it.
                 () = shutdown.cancelled() => {}
-                _lock = lock_after_move => scratch.remove_leftover(volume, snapshot, &[store], true).await,
+                _lock = lock_after_move => {
+                    temporary_snapshots.remove_leftover(volume, snapshot, &[store], is_only_pool).await;
+                }
             }
         });
         snapshot
@@ -210,25 +223,28 @@ impl VolumeSender {
         let Some(_lock) = self.pools.volume_lock(request.source_volume).try_write() else { return Ok(()) };
         for (snapshot, guid) in store.snapshots.guids(request.source_volume).await? {
             if !request.receiver_states.contains(&guid) {
-                // Only snapshots that a transfer has recorded are removed.
+                // Only snapshots that a transfer has recorded are removed. If `store` lacks the volume, the snapshot's
+                // record is kept.
+                let is_only_pool = false;
                 self.temporary_snapshots()
-                    .remove_leftover(request.source_volume, snapshot, std::slice::from_ref(store), false)
+                    .remove_leftover(request.source_volume, snapshot, std::slice::from_ref(store), is_only_pool)
                     .await;
             }
         }
         Ok(())
     }
 
-    /// Starts tracking a running VM's changes to a disk, which is copied next for its migration.
+    /// Starts tracking a running VM's writes to a disk that is about to be copied for the VM's migration.
     async fn track_disk_changes(&self, store: &Store, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         let Some(instance) = moving_instance(&view, id) else { return Ok(()) };
         let migratable_driver = self.drivers.for_instance(instance).and_then(|driver| driver.migratable());
         let Some(migratable_driver) = migratable_driver else { return Ok(()) };
         let Some(volume) = view.volumes.get(&id) else {
+            // The volume is not a storage volume, so it is the root disk, for which `track_writes` takes `None`.
             return Ok(migratable_driver.track_writes(instance.id, None).await?);
         };
-        // A VM with a file system volume is stopped for the final changes.
+        // A file system volume needs no tracking, because its VM is stopped before the final changes are copied.
         let Some(Attached::Device { disk: source, .. }) = store.volumes.open(id).await? else { return Ok(()) };
         for (device, disk_config, _) in attached_volumes(&view, volume.owner, instance)
             .into_iter()
@@ -242,7 +258,7 @@ impl VolumeSender {
     }
 
     /// Refuses a volume whose instance is being moved: the guest could not start on the target until the reader has
-    /// finished. The caller has locked the volume, so that a move sees earlier readers.
+    /// finished. The caller has already locked the volume, so a move that begins after this check waits for it.
     pub fn check_not_moving(&self, id: VolumeId) -> Result<(), StepError> {
         let view = self.cluster.view();
         match moving_instance(&view, id) {
@@ -303,7 +319,8 @@ impl VolumeSender {
         let view = self.cluster.view();
         let source = source_volume(&view, volume_request.source_volume)?;
         let users = source.users();
-        // Only a volume that no instance uses can be moved without an instance, and such a move deletes it here.
+        // A volume that no instance uses may be read in order to move it, which deletes it here. A VM from which it
+        // was detached must therefore have stopped writing to it.
         if users.is_empty() && volume_request.content_snapshot.is_none() {
             self.check_released(volume_request.source_volume).await?;
         }
@@ -367,7 +384,7 @@ impl VolumeSender {
         self.in_use_reason(id).await?.map_or(Ok(()), |reason| Err(StepError::Refused(reason)))
     }
 
-    /// Locks a volume of this host that no guest uses. None can start with it while the lock is held.
+    /// Locks a volume of this host that no guest uses. No guest can start with it while the lock is held.
     pub async fn lock_unused(&self, id: VolumeId) -> Result<VolumeGuard, StepError> {
         let volume_lock = self.pools.volume_lock(id).write().await;
         let view = self.cluster.view();
@@ -407,7 +424,7 @@ impl VolumeSender {
     }
 }
 
-/// Whether a volume has immutable or append-only files, whose flags a Btrfs stream does not carry. Only privileged
+/// Whether a volume has protected (immutable or append-only) files, whose flags a Btrfs stream loses. Only privileged
 /// containers can set those flags, so other volumes are not searched. A volume that moves without an instance is
 /// searched, because it may have been attached to a privileged container.
 async fn streams_lose_flags(view: &ClusterState, store: &Store, request: &Request) -> bool {

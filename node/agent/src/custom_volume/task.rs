@@ -1,4 +1,8 @@
-//! Task of one storage volume: observe, plan, execute. Repeats until there is nothing to do, then waits to be woken.
+//! The task that brings one storage volume to its desired state. Each pass observes the volume, plans steps and
+//! executes them. The task repeats passes until there is nothing to do, and then waits to be woken.
+//!
+//! `may_retry` is true until passes have been failing for 10 seconds. Until then, a transient error leads to another
+//! attempt. Afterwards, it is reported as a failure of the user's request.
 
 use std::sync::Arc;
 
@@ -107,7 +111,7 @@ async fn handle_unavailable_pool(
 ) -> Pass {
     let is_closed = || ctx.pools.get(&volume.pool).is_err();
     if !may_retry || volume.stage == Stage::Deleting && is_closed() {
-        let reason = redact_with_hint(view, ctx.local_member, &pool_error.to_string(), &[]);
+        let reason = text_for_users(ctx, view, &pool_error);
         for report in steps::failure_reports(volume, snapshots, &reason) {
             if let Err(report_error) = propose_report(ctx, volume, report).await {
                 return Pass::RetryLater(report_error);
@@ -128,7 +132,7 @@ async fn run_step(
     let ctx = &agent.ctx;
     let is_long = matches!(step, HostStep::Volume(VolumeStep::Create | VolumeStep::RunJob(_)));
     let semaphore = if is_long { &agent.creation_permits } else { &agent.step_permits };
-    // An external upload can take arbitrarily long, so it must not hold a permit.
+    // Content from outside the cluster can take arbitrarily long to arrive, so its step must not hold a permit.
     let _permit = if Volume::custom(view, volume).awaits_content() { None } else { semaphore.acquire().await.ok() };
     tracing::debug!(volume = %volume.id, ?step, "working");
     ctx.metrics.steps.inc();
@@ -140,16 +144,23 @@ async fn run_step(
         Err(error) if error != StepError::Superseded && !(may_retry && error.is_transient()) => error,
         result => return result,
     };
-    // A fault of the pool's disks may be the cause, so the message names it.
+    // A fault of the pool's disks may have caused the error, so the message names any such fault.
     let error = error.with_pool_fault(&volume.pool, ctx.pools.fault(&volume.pool));
-    let reason = redact_with_hint(view, ctx.local_member, &error.to_string(), &[]);
+    let reason = text_for_users(ctx, view, &error);
     let Some(report) = execute::failure_report(step, &error, reason) else { return Err(error) };
     tracing::warn!(volume = %volume.name, id = %volume.id, ?step, %error, "failed");
     ctx.metrics.step_failures.inc();
     Ok(Some(report))
 }
 
-/// Waits until the volume's stage changes, for example because its user deletes it.
+/// Returns the text of an error without the host's paths and command lines. If any were removed, the text refers to
+/// this member's log.
+fn text_for_users(ctx: &Context, view: &StateView, error: &StepError) -> String {
+    let paths_known_to_user: &[String] = &[];
+    redact_with_hint(view, ctx.local_member, &error.to_string(), paths_known_to_user)
+}
+
+/// Waits until the volume's stage changes, for example because a user deletes the volume.
 async fn wait_for_stage_change(cluster: &dyn Cluster, volume: &CustomVolume) {
     let mut view = cluster.view();
     while view.volumes.get(&volume.id).is_some_and(|current_volume| current_volume.stage == volume.stage) {

@@ -11,7 +11,8 @@ use basalt_net::{HwAddr, IfName, PortRules, SourceFilter, Unbridged};
 
 use crate::device::nic;
 
-/// Returns the rules for those interfaces of an instance that need any. On logical networks, the switch enforces them.
+/// Returns the rules for those interfaces of an instance that need any. Interfaces on logical networks get none,
+/// because Open vSwitch enforces their limits and filters.
 pub(crate) fn rules_for_instance(state: &ClusterState, instance: &Instance) -> Vec<PortRules> {
     let devices = state.parsed_devices(&instance.project, &instance.spec);
     devices.iter().filter_map(|(name, device)| rules_for_nic(state, instance, name, device.nic()?)).collect()
@@ -47,10 +48,13 @@ fn rules_for_nic(state: &ClusterState, instance: &Instance, name: &str, device: 
     let has_acls = managed_settings.has_acls();
     let needs_source_filter =
         filter.filters_mac == Some(true) || filter.filters_ipv4 || filter.filters_ipv6 || has_acls;
-    // ACLs need address filters only for routed traffic. On a LAN, the guest gets its addresses from other servers.
-    let is_addressed = network.is_some_and(|network| network.subnets().next().is_some());
-    let has_acl_filters = has_acls && (is_addressed || device.addresses().next().is_some());
-    // Confinement filters the same addresses with sets, whose cost does not grow with the number of guests.
+    // ACLs need source address filters only for routed traffic. A bridge without subnets only connects the guest to a
+    // LAN, whose own servers assign its addresses. Such a guest is filtered only if it has fixed addresses.
+    let has_subnets = network.is_some_and(|network| network.subnets().next().is_some());
+    let has_acl_filters = has_acls && (has_subnets || device.addresses().next().is_some());
+    // A confined guest needs no source filter here. Confinement checks the same source addresses with nftables sets,
+    // whose cost does not grow with the number of guests. The exception is an interface whose `ipv4.address` or
+    // `ipv6.address` is `none`, which `disabled_address_key` detects.
     let is_confined = confinement::of(state, &instance.project)
         .is_some_and(|project_confinement| project_confinement.filters_addresses);
     let needs_source_filter =
@@ -81,7 +85,7 @@ pub(super) struct Interface<'a> {
     /// Its end on the host.
     pub(super) port: IfName,
     pub(super) mac: HwAddr,
-    /// Excludes addresses that a member's DHCP server chooses.
+    /// The addresses that follow from the cluster state. Those that a member's DHCP server chooses are not included.
     pub(super) addresses: Vec<IpAddr>,
     /// The settings that need a managed network, such as ACLs and routes.
     pub(super) managed_settings: ManagedSettings,
@@ -89,7 +93,8 @@ pub(super) struct Interface<'a> {
     pub(super) has_nat_proxy: bool,
 }
 
-/// Returns the interfaces of an instance on managed bridges. One without a MAC address is not in use yet.
+/// Returns the interfaces of an instance on managed bridges. Interfaces without a MAC address are left out,
+/// because they are not in use yet.
 pub(super) fn managed_bridge_interfaces<'a>(state: &'a ClusterState, instance: &Instance) -> Vec<Interface<'a>> {
     let devices = state.parsed_devices(&instance.project, &instance.spec);
     let has_nat_proxy = devices.iter().any(|(_, device)| matches!(device, Device::Proxy(proxy) if proxy.nat));

@@ -8,13 +8,13 @@ use crate::cgroup::Setting;
 use crate::config::{DEVICE_NAME_KEY, PROXY_KEY_PREFIX, RAW_LXC_MARKER, mtu};
 use crate::proxy::Proxy;
 
-/// The key of the start hook, which connects the following interface to a userspace switch or sets its MTU. A hook that
-/// no interface follows sets the cgroup weights.
+/// The key of the start hook, which sets the MTU of the following interface, or connects that interface to an Open
+/// vSwitch with a userspace datapath. A hook that no interface follows sets the cgroup weights for CPU and disk I/O.
 const START_HOOK_KEY: &str = "lxc.hook.start-host";
 /// Key prefixes of cgroup control files.
 const CGROUP_KEY_PREFIXES: [&str; 2] = ["lxc.cgroup2.", "lxc.cgroup."];
 
-/// The option of a mount that may fail.
+/// The mount option with which LXC starts the guest even if the mount fails.
 const OPTIONAL_MOUNT_OPTION: &str = ",optional";
 
 /// A device with its lines of a config.
@@ -48,13 +48,14 @@ impl DeviceEntry {
         self.name.as_deref().map_or_else(|| self.device.name_in_guest(), Cow::Borrowed)
     }
 
-    /// Adapts a device that the guest keeps, so that a reboot succeeds even if the host no longer has the underlying
-    /// resource. `None` if the guest has lost the device too.
+    /// Adapts a device of a running guest, so that a reboot succeeds even if the disk's source or the interface's link
+    /// has disappeared from the host. Returns `None` for a macvlan interface that has disappeared with its parent.
     pub(crate) fn adapt_for_reboot(mut self, host_has_interface: impl Fn(&str) -> bool) -> Option<Self> {
         let lines = self.lines.iter_mut();
         match &mut self.device {
             Device::Disk(_) => {
                 for line in lines.filter(|line| !line.contains(OPTIONAL_MOUNT_OPTION)) {
+                    // As in fstab, the options are followed by two fields that are always 0.
                     *line = line.replace(" 0 0", &format!("{OPTIONAL_MOUNT_OPTION} 0 0"));
                 }
             }
@@ -70,6 +71,7 @@ impl DeviceEntry {
                     for line in lines {
                         let link = split_interface_line(line).filter(|(_, setting)| is_bridge_setting(setting));
                         if let Some(number) = link.map(|(number, _)| number) {
+                            // This is LXC's default mode. Basalt writes it only to mark an unattached interface.
                             *line = format!("lxc.net.{number}.veth.mode = bridge");
                         }
                     }
@@ -84,7 +86,7 @@ impl DeviceEntry {
 impl ConfigParts {
     pub(crate) fn parse(config: &str) -> Self {
         let mut parts = ConfigParts::default();
-        // The name comment and the hook precede their device.
+        // In the config, a device is preceded by a comment line with its name, and possibly by its start hook.
         let mut name = None;
         let mut hook = None;
         let mut lines = config.lines();
@@ -135,7 +137,8 @@ impl ConfigParts {
         parts
     }
 
-    /// Adds a setting to the last interface. There is none in a guest without network.
+    /// Adds a setting to the interface that was parsed last. Does nothing if there is no such interface, as in a guest
+    /// without a network.
     fn add_setting(&mut self, line: &str, setting: &str) {
         if let (Some(entry), Some((key, value))) = (self.devices.last_mut(), setting.split_once(" = "))
             && let Device::Interface(interface) = &mut entry.device
@@ -155,7 +158,8 @@ impl ConfigParts {
     pub(crate) fn keep_start_only_settings(&mut self, current_parts: &ConfigParts) {
         self.start_only_lines.clone_from(&current_parts.start_only_lines);
         self.raw_lxc_lines.clone_from(&current_parts.raw_lxc_lines);
-        // Unnamed rules are the defaults of every privileged guest. Rules for its own devices have names.
+        // Cgroup device rules without a name are the defaults of every privileged guest, and change only at a start.
+        // The rules for a guest's configured devices have names.
         let is_default_rule =
             |entry: &DeviceEntry| entry.name.is_none() && matches!(entry.device, Device::CgroupRule(_));
         self.devices.retain(|entry| !is_default_rule(entry));

@@ -17,7 +17,8 @@ const MAX_PLAIN_UDP_BYTES: usize = 512;
 /// The size limit of a UDP reply with EDNS, even if the client offers more.
 const MAX_EDNS_UDP_BYTES: u16 = 1232;
 /// The maximum size of a transfer message, in bytes. Compression pointers only reach the first 16 KiB (RFC 1035,
-/// 4.1.4), but the library writes pointers beyond that, which no client can read. Any single record fits.
+/// 4.1.4). In a larger message, the DNS library would write pointers beyond that, which no client can read. Any single
+/// record fits into this size.
 const MAX_TRANSFER_MESSAGE: usize = 16_000;
 
 type MessageBuffer = HashCompressor<Vec<u8>>;
@@ -52,8 +53,8 @@ pub(super) fn build_reply(zones: &ZoneSet, request: &[u8], client: IpAddr, trans
         Ok(signer) => signer,
         Err(error) => {
             let reply = builder().and_then(|builder| match has_signature(&message) {
-                // The library removes the signature only if it is valid, so the error reply can still refer to an
-                // invalid one.
+                // The library removes only a valid signature from `message`. An invalid signature is still there,
+                // and the error reply is built from it.
                 true => error.build_message(&message, builder).ok(),
                 false => Some(builder.start_error(&message, Rcode::FORMERR).additional()),
             });
@@ -110,7 +111,7 @@ struct Request {
 }
 
 impl Request {
-    /// The requested zone, if the sender may have it, and the query type.
+    /// Returns the requested zone, if the client is allowed to read it, and the query type.
     fn authorize(&self, zones: &ZoneSet, client: IpAddr) -> Result<(Arc<ServedZone>, Rtype), Rcode> {
         if self.message.header().opcode() != Opcode::QUERY {
             return Err(Rcode::REFUSED);
@@ -140,6 +141,7 @@ impl Request {
     }
 
     fn start_reply(&self, rcode: Rcode) -> Option<AnswerBuilder<MessageBuffer>> {
+        // Despite its name, `start_error` begins a reply with any `rcode`, including `NOERROR`.
         Some(builder()?.start_error(&self.message, rcode))
     }
 

@@ -1,4 +1,6 @@
 //! Disks and CDs of virtual machines: inspects their files, and builds their block nodes and devices for QEMU.
+//!
+//! A remote disk has no file or block device on the host: QEMU accesses it with its built-in client of the storage.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -57,7 +59,8 @@ impl Drive {
                 .or(drive.read_remote()?.map(|remote| remote.size));
             Ok(Drive { size: size.unwrap_or(drive.size), ..drive })
         };
-        let drive = Drive::inspect_path(ROOT, path, false).and_then(with_virtual_size);
+        let readonly = false;
+        let drive = Drive::inspect_path(ROOT, path, readonly).and_then(with_virtual_size);
         drive.map_err(|error| Error::Host(format!("root disk {}: {error}", path.display())))
     }
 
@@ -66,8 +69,8 @@ impl Drive {
         fs::is_dir(&self.path).then(|| Chain::read(&self.path)).transpose()
     }
 
-    /// Returns the description of a root disk that QEMU opens with its own client. Other disks are never remote,
-    /// because users choose their paths.
+    /// Returns the description of the root disk, if it is remote. No other disk is treated as remote: users choose the
+    /// paths of those disks, and could thereby supply a description of their own.
     pub(crate) fn read_remote(&self) -> io::Result<Option<RemoteDisk>> {
         if self.name == ROOT { RemoteDisk::read(&self.path) } else { Ok(None) }
     }
@@ -137,8 +140,8 @@ impl Drive {
         })
     }
 
-    /// Whether changing from one disk to the other needs no unplugging. The root disk is never unplugged, nor is a disk
-    /// that only becomes shared.
+    /// Whether a running VM can change from `self` to `other` without unplugging the disk. The root disk is never
+    /// unplugged, nor is a disk whose only change is whether other VMs may attach it too (`Medium::SharedDisk`).
     pub(super) fn is_same(&self, other: &Self) -> bool {
         let compared_fields = |drive: &Self| (drive.path.clone(), drive.readonly, drive.medium == Medium::Cd);
         self.name == other.name && (self.name == ROOT || compared_fields(self) == compared_fields(other))
@@ -149,12 +152,12 @@ impl Drive {
         name_in_guest(&self.name)
     }
 
-    /// What QEMU calls the adapter for the disk, if it is on USB.
+    /// Returns QEMU's id for the USB storage device through which a disk on the USB bus is attached.
     pub(super) fn usb_adapter_id(&self) -> String {
         format!("usb-{}", self.id())
     }
 
-    /// The disk with its settings in the VM's configuration.
+    /// Returns the disk with the limits and I/O settings that the VM's configuration has for it.
     pub(super) fn with_vm_settings(self, vm: &Vm) -> Result<Self, Error> {
         let limits = vm.disk_limits.get(&self.name).copied().unwrap_or_default();
         let io = vm.disk_io.get(&self.name).copied().unwrap_or_default();
@@ -197,7 +200,8 @@ impl Drive {
         node
     }
 
-    /// Returns the guest-visible device at this position, without its id and backend.
+    /// Returns QEMU's options for the guest-visible device, without its id and backend. `position` is the number of the
+    /// disk's LUN or port, depending on its bus.
     pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let id = self.id();
         let scsi_driver = match self.medium {

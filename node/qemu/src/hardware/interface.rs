@@ -1,4 +1,7 @@
 //! Network interfaces of virtual machines.
+//!
+//! A userspace switch is an Open vSwitch with a userspace datapath. The tap of an interface has to be registered with
+//! such a switch by commands.
 
 use basalt_driver::{Error, Nic, Vm};
 use basalt_model::Mac;
@@ -39,17 +42,16 @@ pub(crate) struct Interface {
 
 impl Interface {
     pub(crate) fn from_nic(nic: &Nic) -> Result<Self, Error> {
-        let Tap { host_interface_name: host_name, mtu, bridge, switch_registration_commands: registration, vlans } =
-            Tap::from_nic(nic)?;
+        let Tap { host_interface_name, mtu, bridge, switch_registration_commands, vlans } = Tap::from_nic(nic)?;
         let name = nic.device.clone();
         let mac = nic.mac;
         Ok(Interface {
             name,
-            host_interface_name: host_name,
+            host_interface_name,
             mac,
             mtu,
             bridge,
-            switch_registration_commands: registration,
+            switch_registration_commands,
             vlans,
             bus: NicBus::Virtio,
             extra_queue_count: 0,
@@ -57,32 +59,27 @@ impl Interface {
     }
 
     /// Returns the tap device on the host. QEMU creates the taps that a VM starts with, and they disappear when it
-    /// exits. It lacks the privileges to create the tap of a hot-plugged interface.
+    /// exits. A running QEMU lacks the privileges to create the tap of a hot-plugged interface.
     pub(crate) fn tap(&self) -> Tap {
-        let Interface {
-            host_interface_name: host_name,
-            mtu,
-            bridge,
-            switch_registration_commands: registration,
-            vlans,
-            ..
-        } = self.clone();
-        Tap { host_interface_name: host_name, mtu, bridge, switch_registration_commands: registration, vlans }
+        let Interface { host_interface_name, mtu, bridge, switch_registration_commands, vlans, .. } = self.clone();
+        Tap { host_interface_name, mtu, bridge, switch_registration_commands, vlans }
     }
 
     /// Returns the interface with its settings in the VM's configuration. `revision` is the version of the VM's
-    /// hardware layout.
+    /// hardware layout; in revision 0, every interface has a single queue.
     pub(super) fn with_vm_settings(self, vm: &Vm, revision: u32) -> Self {
         let bus = vm.nic_buses.get(&self.name).copied().unwrap_or_default();
         // A userspace switch reads only one queue.
         let has_single_queue = bus != NicBus::Virtio || !self.switch_registration_commands.is_empty() || revision == 0;
-        let more_queues = if has_single_queue { 0 } else { vm.vcpu_count.clamp(1, MAX_QUEUES) - 1 };
-        Interface { bus, extra_queue_count: more_queues, ..self }
+        let extra_queue_count = if has_single_queue { 0 } else { vm.vcpu_count.clamp(1, MAX_QUEUES) - 1 };
+        Interface { bus, extra_queue_count, ..self }
     }
 
-    /// Whether changing from one interface to the other needs no unplugging. On a logical network, the MTU follows from
-    /// the host's links, and the registration from its switch. Both may change without a user's action, and are only
-    /// estimates while the switch is unreachable, so such changes wait for the next start.
+    /// Whether a running VM can change from `self` to `other` without unplugging the interface.
+    ///
+    /// On a logical network, the MTU depends on the host's links, and the registration commands depend on the host's
+    /// switch. Both may change without a user's action, and are only estimates while the switch is unreachable. A
+    /// different MTU, or commands that only one of the two interfaces has, therefore take effect at the next start.
     pub(super) fn is_same(&self, other: &Self) -> bool {
         // Ignore the number of queues, which follows the number of processors at the VM's start.
         let other = &Interface { extra_queue_count: self.extra_queue_count, ..other.clone() };
@@ -99,7 +96,8 @@ impl Interface {
         *self == Interface { mtu: self.mtu, switch_registration_commands: registration.clone(), ..other.clone() }
     }
 
-    /// Returns the guest-visible device at this position, without its id and backend.
+    /// Returns QEMU's options for the guest-visible device, without its id and backend. `position` is the number of its
+    /// PCIe or USB port.
     pub(super) fn frontend_arguments(&self, position: usize) -> Value {
         let mac = self.mac.to_string();
         let port = format!("port{position}");
@@ -109,7 +107,8 @@ impl Interface {
             NicBus::E1000 => pci_card("e1000"),
             NicBus::E1000e => {
                 let mut device = pci_card("e1000e");
-                // QEMU then does the checksums and segmentation, which a userspace switch does not do.
+                // Without the vnet header, QEMU computes checksums and segments packets. A userspace switch does
+                // neither.
                 device["disable_vnet_hdr"] = u8::from(!self.switch_registration_commands.is_empty()).into();
                 device
             }
@@ -141,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_interface_stays_when_only_the_host_changes() {
+    fn an_interface_stays_plugged_when_only_the_host_changes() {
         let logical = Interface {
             name: "eth0".into(),
             host_interface_name: "tap1".into(),
@@ -159,18 +158,18 @@ mod tests {
             Interface { switch_registration_commands: vec![vec!["register elsewhere".into()]], ..logical.clone() };
         let bridged = Interface { bridge: Some("br0".into()), ..unregistered.clone() };
         let smaller_on_bridge = Interface { mtu: Some(1300), ..bridged.clone() };
-        let wide = Interface { extra_queue_count: 3, ..bridged.clone() };
+        let multiqueue = Interface { extra_queue_count: 3, ..bridged.clone() };
         let usb = Interface { bus: NicBus::Usb, ..bridged.clone() };
-        for (one, other, same) in [
+        for (one, other, stays_plugged) in [
             (&logical, &smaller, true),
             (&logical, &unregistered, true),
             (&logical, &elsewhere, false),
             (&logical, &bridged, false),
             (&bridged, &smaller_on_bridge, false),
-            (&bridged, &wide, true),
+            (&bridged, &multiqueue, true),
             (&bridged, &usb, false),
         ] {
-            assert_eq!((one.is_same(other), other.is_same(one)), (same, same), "{one:?} {other:?}");
+            assert_eq!((one.is_same(other), other.is_same(one)), (stays_plugged, stays_plugged), "{one:?} {other:?}");
         }
     }
 }

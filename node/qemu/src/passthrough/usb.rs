@@ -56,28 +56,29 @@ impl UsbDevice {
         }
     }
 
-    /// The file through which programs use it.
+    /// Returns the path of the device file.
     pub(crate) fn device_file(&self) -> String {
         format!("/dev/bus/usb/{:03}/{:03}", self.bus, self.device_number)
     }
 
-    /// Returns QEMU's options for the device that the guest sees at this port, without its name.
+    /// Returns QEMU's options for the device that the guest sees at this USB port, without the device's id.
     pub(crate) fn frontend_arguments(&self, port: usize) -> Value {
         json!({ "driver": "usb-host", "bus": "usb.0", "port": port.to_string(), "hostdevice": self.device_file() })
     }
 
-    /// Name of the claim on it.
+    /// Returns the name of the claim on the device.
     pub(crate) fn claim_key(&self) -> String {
         format!("usb-{:03}-{:03}", self.bus, self.device_number)
     }
 
-    pub(super) fn claim_for_vm(&self, claims: &Claims, owner: &ClaimingVm) -> Result<(), String> {
+    pub(super) fn claim_for_vm(&self, claims: &Claims, vm: &ClaimingVm) -> Result<(), String> {
         let sysfs = Path::new(SYSFS);
         check_unused_by_host(sysfs, &self.sysfs_directory(sysfs))?;
-        claims.acquire(&self.claim_key(), owner, |claim| claim.usb = Some(self.clone()))
+        claims.acquire(&self.claim_key(), vm, |claim| claim.usb = Some(self.clone()))
     }
 
-    /// Offers the device to the host's drivers, which a killed QEMU has not done. Does blocking I/O.
+    /// Makes the kernel attach the host's drivers to the device again. QEMU does so when it exits, but not if it is
+    /// killed. Does blocking I/O.
     pub(super) fn return_to_host(&self, sysfs: &Path) -> io::Result<()> {
         // `physical_port` is the kernel's name of the physical port, and an interface is named like `1-2.4:1.0`.
         let is_interface =
@@ -106,10 +107,10 @@ mod tests {
     #[test]
     fn one_device_has_to_match() {
         let sysfs = tempfile::tempdir().unwrap();
-        for (socket, class, number, serial) in
+        for (physical_port, class, number, serial) in
             [("usb1", HUB_CLASS, "1", "hub"), ("1-1", "00", "2", "a"), ("1-2", "00", "13", "b")]
         {
-            let directory = sysfs.path().join("bus/usb/devices").join(socket);
+            let directory = sysfs.path().join("bus/usb/devices").join(physical_port);
             std::fs::create_dir_all(&directory).unwrap();
             for (name, value) in
                 [("bDeviceClass", class), ("idVendor", "046d"), ("busnum", "1"), ("devnum", number), ("serial", serial)]

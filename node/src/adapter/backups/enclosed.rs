@@ -38,7 +38,8 @@ pub(super) fn stream_chunks(
     streams.try_flatten().boxed()
 }
 
-/// A file that is being received, from which the enclosed files and the instance are read in turn.
+/// An instance's backup file that is being received. The enclosed files, and then the instance itself, are read from it
+/// in turn. A reader takes the file out and puts it back afterwards, so the file is missing after a read has failed.
 #[derive(Debug, Clone)]
 pub(super) struct SharedFile(Arc<Mutex<Option<archive::BackupFile>>>);
 
@@ -119,7 +120,8 @@ impl IncomingVolume for PendingRestore {
         let (output, input) = tokio::io::duplex(BUFFER_SIZE);
         let restore = async {
             let backup_file = backups.open(Box::new(input)).await?;
-            // The volume's records were created and validated from the copy of this index in the enclosing file.
+            // The enclosing file has a copy of this file's index. The volume was validated and added to the cluster
+            // state from that copy, so the two must agree.
             if *backup_file.index() != index {
                 return Err(PortError::Invalid("its file differs from the index of the instance".into()));
             }

@@ -18,15 +18,15 @@ use crate::peer::client::PeerClient;
 /// Interval between two checks. If a sleep takes twice as long, this member was stalled, and missing heartbeats are no
 /// evidence of a blocked port.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Number of checks without a heartbeat before the voters are called, and again after a voter has answered. Two
-/// heartbeats are due in that time.
+/// Number of checks without a heartbeat before the voters' cluster ports are probed, and again after a voter has
+/// answered the probe. Each voter should send two heartbeats in that time.
 const SILENT_CHECKS: usize = 4;
 
 /// Watches for a blocked cluster port until the future is dropped.
 pub async fn run(raft: Arc<RaftCluster>, peers: Arc<PeerClient>, heartbeats: Arc<Heartbeats>) {
     loop {
-        // A voter that was only frozen or busy sends a heartbeat once it answers the call, so the second
-        // `hears_no_voter` is false.
+        // The second `hears_no_voter` rules out that the voters were merely stalled or busy: a voter that can answer
+        // the probe also sends heartbeats again, and they arrive unless this member's port is blocked.
         if hears_no_voter(&*raft, &heartbeats).await
             && any_voter_answers(&*raft, &peers).await
             && hears_no_voter(&*raft, &heartbeats).await

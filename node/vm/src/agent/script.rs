@@ -1,4 +1,4 @@
-//! Runs Basalt's own shell scripts in a guest.
+//! Runs Basalt's own shell scripts in a VM, through its guest agent (`Agent`).
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -38,8 +38,8 @@ pub async fn run_script(agent: &Agent, script: &str, arguments: &[&str], limit: 
         .map_err(|_| Error::Timeout { action: action.into(), after: limit })?
 }
 
-/// Sets the clock of a guest that resumes from saved memory to the host's time, if it has a guest agent. Otherwise the
-/// clock keeps its old value, and programs that correct it may take hours.
+/// Sets the clock of a guest that resumes from saved memory to the host's time. Without a guest agent, the clock keeps
+/// its old value, and the guest's own time synchronisation may take hours to correct it.
 pub async fn set_clock(id: InstanceId, find_agent: impl Fn() -> Option<Agent>) {
     for _ in 0..SET_CLOCK_ATTEMPTS {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

@@ -1,4 +1,4 @@
-//! The threads of the processors, which run and halt together.
+//! The threads of a VM's virtual processors (vCPUs). They are resumed and halted all together.
 
 use std::ffi::{c_int, c_void};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -20,7 +20,7 @@ use crate::sys;
 const SIGNAL_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) struct Vcpus {
-    /// Each is locked by its thread while that runs the guest.
+    /// The file descriptors of the vCPUs. A thread keeps its vCPU's descriptor locked while it runs the guest.
     fds: Vec<Mutex<VcpuFd>>,
     threads: OnceLock<Vec<JoinHandle<()>>>,
     should_halt: AtomicBool,
@@ -111,7 +111,7 @@ impl Vcpus {
 
     fn run_until_halted(&self, vcpu: &mut VcpuFd, bus: &Bus, events: &Sender<Event>) {
         loop {
-            // Enter KVM once more even when halting, because only that completes the last device access.
+            // Enter KVM once more even when halting, because KVM completes a pending device access only then.
             let is_halting = self.should_halt.load(SeqCst);
             vcpu.set_kvm_immediate_exit(is_halting.into());
             let mut event = None;

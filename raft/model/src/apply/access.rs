@@ -1,4 +1,4 @@
-//! Applies the commands for groups, identities and logins, whose records `crate::access` defines.
+//! Applies the commands for user groups, identities and logins, whose records `crate::access` defines.
 
 use crate::access::{AccessCommand, ClusterFacts, Permission, Role};
 
@@ -54,6 +54,7 @@ impl ClusterFacts for ClusterState {
         })
     }
 
+    /// Whether `id` is that of a one-time token with which a client can have its certificate trusted.
     fn has_trust_token(&self, id: &str) -> bool {
         let token = id.parse().ok().and_then(|id: crate::TokenId| self.tokens.get(&id));
         token.is_some_and(|token| matches!(token.grant, Grant::Trust { .. }))

@@ -1,7 +1,7 @@
 //! Begins the move of an instance group, for an evacuation or a failover.
 //!
-//! All instances and volumes of the group get the same target and epoch. A commit or an abort of any instance applies
-//! to all of them, so the target commits only once it has every volume.
+//! All instances and volumes of the group get the same target member and target epoch. Committing (completing) or
+//! aborting the move of one instance does the same to all, so the target commits only once it has every volume.
 
 use super::lookup::find_instance_mut;
 use super::{Outcome, invalid};
@@ -10,7 +10,8 @@ use crate::volume::InstanceGroup;
 use crate::{ClusterState, NodeId};
 
 /// Begins the move. The caller has checked that each instance can leave its member. `live` is set for a live migration
-/// or a failover. `plan_move` must not change devices.
+/// or a failover. `plan_move` returns the configuration that an instance will have on the target, which must have the
+/// same devices as before.
 pub(super) fn begin(
     state: &mut ClusterState,
     group: &InstanceGroup<'_>,
@@ -26,7 +27,8 @@ pub(super) fn begin(
     let target_epoch = latest_epoch.unwrap_or_default().next();
     for old_instance in &group.instances {
         let Some((source, epoch)) = old_instance.placement.owner() else { continue };
-        // The last of the instances that use a volume overwrites the entries of the others, and so transfers it.
+        // `volume_moves` names the instance whose move transfers a volume. If several instances use the volume, that is
+        // the last one, because each overwrites the entry.
         for volume in state.volumes_of(old_instance).iter().map(|volume| volume.id).collect::<Vec<_>>() {
             state.volume_moves.insert(volume, (old_instance.id, target_epoch));
         }

@@ -1,8 +1,9 @@
-//! Finds the values of ordinary keys that would let a tenant's container escape its project or its limits.
+//! Finds the values of otherwise permitted configuration keys that would let a tenant's container escape its project or
+//! its limits.
 //!
-//! Unlike the other restrictions, apply does not check these: an upgraded project may already have such values, and
-//! would then be unable to change anything. The API refuses them as new values, and members refuse to start such a
-//! container.
+//! Apply checks the other restrictions of a project, but not these values. A project from an earlier release may
+//! already have such values, and apply would then refuse every change to it. Instead, the API refuses to set them, and
+//! members refuse to start a container that has them.
 
 use super::{blocks, remedy};
 use crate::instance::Config;
@@ -17,6 +18,8 @@ impl ClusterState {
             return Vec::new();
         };
         let mut escapes = Vec::new();
+        // The default seccomp filter denies vsock sockets, through which a container could reach VMs. The first two
+        // keys remove that filter.
         if !instance::SECURITY_SYSCALLS_DENY_DEFAULT.of(config) {
             escapes.push((instance::SECURITY_SYSCALLS_DENY_DEFAULT.name(), "reach the VMs of its host"));
         }

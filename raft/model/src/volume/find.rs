@@ -1,5 +1,6 @@
 //! Lookup of storage volumes and their users. A project has its own volumes, or uses those of the default project. A
-//! volume name in a device resolves in that project, and then on the member of the instance.
+//! volume's name is unique only within a pool, a project and a member. A device therefore refers to the volume of that
+//! name on the instance's member, in the project whose volumes the instance uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,7 @@ pub(crate) fn has_own_volumes(project: &ProjectName, config: &BTreeMap<String, S
     project.is_default() || FEATURE.of(config)
 }
 
-/// Whether one of the devices is the volume, or a part of it.
+/// Whether one of the devices attaches the volume, or a path within it.
 fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
     devices.values().any(|device_config| is_volume(device_config, &volume.pool, &volume.name))
 }
@@ -72,12 +73,13 @@ impl ClusterState {
         {
             return epoch <= latest_epoch;
         }
-        // A tombstone records a deleted instance or volume. A leftover is an instance that was deleted while its member
-        // was fenced. A lost volume has a tombstone, but only because its member was removed by force.
+        // A tombstone records a deleted instance or volume. `leftover_root_disks` has the instances that were deleted
+        // while their member was fenced. `lost_volumes` have tombstones only because their member was removed by force.
         let is_deleted = self.instance_tombstones.contains_key(&instance)
             || self.leftover_root_disks.contains_key(&instance)
             || self.volume_tombstones.contains_key(&id);
-        // A standby copy may be removed if its original may, whichever member made the copy.
+        // A standby copy may be removed if the data of its original volume may be. The id of a copy is derived from the
+        // original's id and the member that made the copy. That member is unknown here, so every member is tried.
         let may_remove_original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
         is_deleted && !self.lost_volumes.contains_key(&id)
             || id.is_standby() && self.members.keys().any(may_remove_original)
@@ -127,7 +129,8 @@ impl ClusterState {
     }
 
     /// Returns the URLs of the instances and profiles that use a storage volume. An instance that has the device
-    /// through a profile is listed only if the name resolves to another volume in the profile's project.
+    /// through a profile is normally represented by that profile. It is listed itself only if the profile's project
+    /// uses other volumes than the instance's project, so that the profile does not count as a user.
     pub fn volume_user_urls(&self, id: VolumeId) -> Vec<String> {
         let Some(volume) = self.volumes.get(&id).filter(|volume| volume.stage != Stage::Deleting) else {
             return Vec::new();

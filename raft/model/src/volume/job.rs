@@ -26,7 +26,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// Describes the work for use in a refusal, such as `is being restored`.
+    /// Describes the work for the error that says why the volume is busy, such as `is being restored`.
     pub(crate) fn busy_description(&self) -> &'static str {
         match self {
             Work::Restore(_) => "is being restored",

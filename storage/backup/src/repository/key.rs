@@ -4,7 +4,8 @@
 //! object  "basalt-vault" | version u16 | salt (32) | ChaCha20-Poly1305 of the zstd-compressed content | tag (16)
 //! ```
 //! Each object has its own key, derived (HKDF-SHA256) from the operator's key and the salt, so no nonce is used twice.
-//! The name is authenticated with the content, so objects cannot be swapped.
+//! An object's name is authenticated together with its content, so objects cannot be swapped. The content is at most
+//! `PART_SIZE` bytes, the size of the parts into which a backup is split.
 
 use std::fmt::{self, Debug};
 use std::io::Cursor;
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_digits() {
+    fn invalid_keys_are_refused_and_keys_are_never_shown() {
         for bad in ["", "abc", &"g".repeat(64), &"é".repeat(32), &"0".repeat(63), &"0".repeat(65)] {
             let refused = Key::parse(bad).unwrap_err().to_string();
             assert!(refused.contains("basalt backup key") && (bad.is_empty() || !refused.contains(bad)), "{refused}");
@@ -151,10 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_object_opens() {
+    fn only_an_unaltered_object_with_its_name_and_key_is_decrypted() {
         let (key, other) = (key("a"), key("b"));
         let object = key.seal_blocking("x", b"hello").unwrap();
         assert_eq!(key.open_blocking("x", &object[..]).unwrap(), b"hello");
+        // Equal content yields different objects, because each object has its own salt.
         assert_ne!(object, key.seal_blocking("x", b"hello").unwrap(), "nobody sees what is the same");
         assert!(other.open_blocking("x", &object[..]).is_err() && key.open_blocking("y", &object[..]).is_err());
         for at in 0..object.len() {

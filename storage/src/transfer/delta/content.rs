@@ -1,5 +1,6 @@
 //! Finds the ranges in which a file differs from the receiver's file of the same name. Files are compared in pieces of
-//! `PIECE_BYTES`, by content or by checksum.
+//! `PIECE_BYTES`, by content or by checksum. The result is written as runs (`Run`): byte ranges of the file, each of
+//! which carries data, marks a hole, or reports a number of unchanged bytes.
 
 use std::fs::File;
 use std::io;
@@ -29,8 +30,8 @@ pub(super) enum ReceiverFile<'a> {
     Empty,
     /// A local file with the same content as the receiver's, and a read buffer.
     File(File, Vec<u8>),
-    /// The checksums that come next in the receiver's description (its list of files), and the cached checksums of the
-    /// local file, if any.
+    /// The receiver's checksums of the file, and the cached checksums of the local file, if any. A `Description` reads
+    /// a list of files with the checksums of their pieces, and is positioned at this file.
     Checksums(&'a mut Description, Option<&'a mut Description>),
 }
 
@@ -53,7 +54,8 @@ impl ReceiverFile<'_> {
         match self {
             ReceiverFile::Empty => Ok(is_zero(piece)),
             ReceiverFile::File(file, buffer) => {
-                read(file, position, piece.len(), buffer, false)?;
+                let must_be_complete = false;
+                read(file, position, piece.len(), buffer, must_be_complete)?;
                 Ok(buffer.as_slice() == piece)
             }
             ReceiverFile::Checksums(description, _) => {
@@ -169,7 +171,8 @@ impl<'a> Differences<'a> {
     }
 
     fn write_piece(&self, run: Run, out: &mut Writer) -> io::Result<()> {
-        for (offset, bytes, is_zeros) in split_at_zeros(run.offset, &self.piece, 16 * PAGE_BYTES) {
+        let hole_granularity = 16 * PAGE_BYTES;
+        for (offset, bytes, is_zeros) in split_at_zeros(run.offset, &self.piece, hole_granularity) {
             let length = bytes.len() as u64;
             if is_zeros {
                 Run::hole(offset, length).write(out)?;

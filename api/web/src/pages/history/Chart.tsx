@@ -22,12 +22,17 @@ export interface ChartProps {
 }
 
 const HEIGHT = 132;
+/** The colour of each series, as the name of a design token (a CSS variable). */
 const COLOURS = ["accent", "warning"];
 const POWERS_OF_TWO = Array.from({ length: 56 }, (_, power) => 2 ** power);
 
+const SECONDS_PER_DAY = 86400;
+/** Swedish, which formats times as `2025-01-31 14:05:00`. */
+const ISO_DATE_LOCALE = "sv";
+
 function formatTick(seconds: number, stepSeconds: number): string {
   const options: Intl.DateTimeFormatOptions =
-    stepSeconds >= 86400
+    stepSeconds >= SECONDS_PER_DAY
       ? { month: "short", day: "numeric" }
       : { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
   return new Date(seconds * 1000).toLocaleString("en", options);
@@ -35,11 +40,12 @@ function formatTick(seconds: number, stepSeconds: number): string {
 
 function optionsOf({ series, format, floor, binary }: ChartProps, onHover: (index: number | null) => void) {
   const axisStyle = { stroke: designToken("muted"), font: "11px system-ui, sans-serif", ticks: { show: false } };
+  const fillOpacityHex = "1f";
   const seriesOptions = ({ label, values }: Series, index: number): uPlot.Series => ({
     label,
     stroke: designToken(COLOURS[index] ?? "text"),
     width: 1.5,
-    ...(index === 0 && { fill: `${designToken("accent")}1f` }),
+    ...(index === 0 && { fill: `${designToken("accent")}${fillOpacityHex}` }),
     // A sample between two gaps draws no line, so a series with very few samples shows its points.
     points: { show: values.filter((value) => value !== null).length < 3 },
   });
@@ -97,7 +103,7 @@ export function Chart(props: ChartProps) {
     <figure className="chart">
       <figcaption className="row wrap">
         <strong>{title}</strong>
-        <span className="grow muted small">{time && new Date(time * 1000).toLocaleString("sv")}</span>
+        <span className="grow muted small">{time && new Date(time * 1000).toLocaleString(ISO_DATE_LOCALE)}</span>
         {series.map((line, index) => {
           const value = legendValueOf(line);
           return (

@@ -16,13 +16,15 @@ import { kindOf } from "../instances/common";
 
 const ACTIONS = [addAlias, removeAlias, refreshImage, deleteImage];
 
-const nameOf = ({ aliases, fingerprint }: Schema<"Image">) => aliases[0]?.name ?? fingerprint.slice(0, 12);
+const shortFingerprint = (fingerprint: string) => fingerprint.slice(0, 12);
+const nameOf = ({ aliases, fingerprint }: Schema<"Image">) => aliases[0]?.name ?? shortFingerprint(fingerprint);
 const aliasesOf = (image: Schema<"Image">) => image.aliases.map(({ name }) => name).join(", ") || nameOf(image);
 
 export default function ImagesPage() {
-  const { project: currentProject, allProjects, scope } = useProject();
+  const { project: currentProject, allProjects, scope: projectQuery } = useProject();
   const { can } = useAccess();
-  const images = useList("/1.0/images", scope);
+  const images = useList("/1.0/images", projectQuery);
+  // An action's `target` is the object that it applies to. Uploads and downloads apply to the current project.
   const target = { project: currentProject };
   const renderMenu = (image: Schema<"Image">) => {
     const name = nameOf(image);
@@ -42,6 +44,7 @@ export default function ImagesPage() {
   );
   return (
     <Page title="Images" actions={actions}>
+      {/* With `fill`, the table takes the remaining height of the page. */}
       <Table
         fill
         label="images"
@@ -54,7 +57,7 @@ export default function ImagesPage() {
           allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 3 },
           { title: "Type", value: (row) => kindOf(row).label, width: 96 },
           { title: "Description", value: (row) => row.properties.description, width: 160, grow: 2, optional: 2 },
-          { title: "Fingerprint", value: (row) => row.fingerprint.slice(0, 12), mono: true, optional: 5 },
+          { title: "Fingerprint", value: (row) => shortFingerprint(row.fingerprint), mono: true, optional: 5 },
           { title: "Updates", value: (row) => (row.auto_update ? "Automatic" : ""), width: 96, optional: 6 },
           {
             title: "Size",

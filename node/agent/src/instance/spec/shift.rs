@@ -1,4 +1,5 @@
-//! Disks with `shift=true`: the kernel translates the owners of their files, if all file systems there support that.
+//! Checks the disks with `shift=true`. Such a disk is an id-mapped mount: the kernel translates the uid and gid of its
+//! files for the container, without changing the files. Every file system in the disk's source must support that.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ fn check_shiftable(disk: &Disk) -> Result<(), StepError> {
     Err(StepError::Refused(format!("device {device}: {SHIFT}: {reason}: {hint}")))
 }
 
-/// Finds a directory of the disk whose file system cannot translate owners.
+/// Finds a directory of the disk whose file system does not support id-mapped mounts.
 fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<PathBuf>> {
     if !supports_idmap_mounts(&disk.source)? {
         return Ok(Some(disk.source.clone()));
@@ -53,6 +54,7 @@ fn find_unshiftable_mount(disk: &Disk, mountinfo: &str) -> io::Result<Option<Pat
 
 /// Returns the mount points below a directory.
 fn mount_points_below(mountinfo: &str, directory: &Path) -> Vec<PathBuf> {
+    // The mount point is the fifth field of a line. White space and backslashes in it are escaped in octal.
     let mount_points = mountinfo.lines().filter_map(|line| line.split(' ').nth(4));
     let mount_points = mount_points.map(|mount_point| {
         PathBuf::from(

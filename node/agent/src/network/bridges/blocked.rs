@@ -12,7 +12,8 @@ impl Networks {
     /// Returns the networks that other firewalls on this host block, each with the reason and the remedy; `None` if that
     /// is unknown at the moment.
     pub async fn find_blocked_networks(&self) -> Option<BTreeMap<NetworkName, Blockage>> {
-        // Bridges are known after the first pass.
+        // The bridges are unknown until the first pass over the networks has ended. Version 1 is the first version of
+        // the cluster state, so any pass will do.
         self.applied_versions.wait_for_networks(Version(1)).now_or_never()?;
         let bridges: Vec<BridgeSpec> = self.applied_specs.lock().values().map(|(spec, _)| spec.clone()).collect();
         if bridges.is_empty() {

@@ -1,4 +1,5 @@
-//! Keeps bridges current between two passes, as instances and members come, go and move.
+//! Updates the existing bridges between two full passes over the networks, when instances or members are added or
+//! removed, or instances move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use super::spec::{desired_bridge_spec, names, stays_stopped};
 use super::{Networks, defined_bridges};
 use crate::Context;
 
-/// The member of each guest interface, by network, at the last update of this host's forwarding entries.
+/// The member of each guest interface, by network, at the last update of this host's bridge forwarding tables.
 pub(super) type GuestLocations = BTreeMap<NetworkName, Locations>;
 
 type Locations = BTreeMap<HwAddr, NodeId>;
@@ -24,7 +25,8 @@ impl Networks {
         self.update_spanning_bridges(ctx, &mut locations).await;
         let view = ctx.cluster.view();
         let interfaces = interfaces_here(&view, ctx.local_member);
-        // The relay carries the traffic of network forwards to the member that runs their target.
+        // The relay here is a tunnel that carries the traffic of a network forward to the member that runs the
+        // receiving guest. Hairpin mode on a bridge port lets a guest reach itself through a forward.
         // A failure is logged, and the next pass tries again.
         let _ = self
             .update_relay_and_hairpins(&view, ctx.local_member, &interfaces, &mut *self.applied_forwarding.lock().await)
@@ -54,6 +56,7 @@ impl Networks {
     /// Updates the bridges that span the cluster with the locations, addresses and names of all guests.
     pub(super) async fn update_spanning_bridges(&self, ctx: &Context, locations: &mut GuestLocations) {
         let view = ctx.cluster.view();
+        // A `Port` is a guest's interface on a network.
         let spanning_ports = port::all_spanning_ports(&view);
         locations
             .retain(|name, _| defined_bridges(&view).any(|network| network.name == *name && network.spans_cluster()));
@@ -104,14 +107,16 @@ impl Networks {
     }
 }
 
-/// Returns the addresses that are assigned to an interface. A stopped guest has no former address configured.
+/// Returns the addresses that are assigned to an interface. The result also says whether the guest is stopped
+/// without saved memory, in which case it cannot still be using an address that was assigned to it earlier.
 fn address_assignment(port: &Port<'_>) -> Option<Assignment> {
     let (ipv4, ipv6) = port.addresses();
     let addresses = ipv4.map(IpAddr::V4).into_iter().chain(ipv6.map(IpAddr::V6)).collect();
-    let is_off = stays_stopped(port.instance) && port.instance.spec.saved_memory_id().is_none();
-    Some(Assignment { mac: HwAddr(port.mac?.0), addresses, is_guest_stopped: is_off })
+    let is_guest_stopped = stays_stopped(port.instance) && port.instance.spec.saved_memory_id().is_none();
+    Some(Assignment { mac: HwAddr(port.mac?.0), addresses, is_guest_stopped })
 }
 
+/// Returns the MAC address of a guest interface, and the member that owns its instance.
 fn mac_and_member(port: &Port<'_>) -> Option<(HwAddr, NodeId)> {
     Some((HwAddr(port.mac?.0), port.instance.placement.owner()?.0))
 }

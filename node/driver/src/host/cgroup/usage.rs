@@ -34,11 +34,11 @@ impl Group<'_> {
         usage
     }
 
-    /// Disk traffic, as far as it is counted. Version 1 counts only what its throttle sees: on a host where no limit
-    /// was ever set, its files list no devices.
+    /// Returns the disk I/O by device name. Version 1 counts I/O only in its throttling policy, so on a host where no
+    /// I/O limit was ever set, the files list no devices.
     fn disk_usage(&self) -> BTreeMap<String, DiskUsage> {
         let read_file = |controller, file| self.read(controller, file).unwrap_or_default();
-        let usage_by_number = match (self.layout.version("blkio"), self.layout.version("io")) {
+        let usage_by_device_number = match (self.layout.version("blkio"), self.layout.version("io")) {
             (Some(_), _) => disk::parse_throttle(
                 &read_file("blkio", "blkio.throttle.io_service_bytes_recursive"),
                 &read_file("blkio", "blkio.throttle.io_serviced_recursive"),
@@ -46,7 +46,7 @@ impl Group<'_> {
             (None, Some(_)) => disk::parse_io_stat(&read_file("io", "io.stat")),
             (None, None) => BTreeMap::new(),
         };
-        usage_by_number.into_iter().map(|(number, usage)| (disk::device_name(&number), usage)).collect()
+        usage_by_device_number.into_iter().map(|(number, usage)| (disk::device_name(&number), usage)).collect()
     }
 
     /// Number of CPUs that the guest may use.

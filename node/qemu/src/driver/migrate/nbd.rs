@@ -1,4 +1,4 @@
-//! Relays the NBD connection of an incoming disk, so that holes stay holes.
+//! Relays the NBD connection over which a migrating VM's disk arrives, so that the disk's holes stay unallocated.
 //!
 //! `blockdev-backup` sends a hole as a request to write zeros with the flag `NO_HOLE`, and has no option to omit the
 //! flag. The server then allocates the range. Without the flag, the server frees the range, which still reads as zeros.
@@ -42,7 +42,7 @@ async fn forward_requests(
     from: &mut (impl AsyncBufRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    // The handshake begins with the client's flags.
+    // The number of bytes to copy unchanged before the next header. The handshake begins with 4 bytes of client flags.
     let mut passthrough_bytes = 4;
     loop {
         copy_buf(&mut (&mut *from).take(passthrough_bytes), to).await?;
@@ -61,6 +61,7 @@ async fn forward_requests(
         let mut header = magic.to_vec();
         header.resize(header_size, 0);
         from.read_exact(&mut header[magic.len()..]).await?;
+        // In a request's header, bytes 4 and 5 are the flags, and bytes 6 and 7 are the command.
         let command = (magic != OPTION_MAGIC).then(|| parse_big_endian(&header[6..8]));
         if command == Some(COMMAND_WRITE_ZEROES) {
             header[5] &= !NO_HOLE;

@@ -1,5 +1,5 @@
 //! Keeps the confinement policy of this host current: the rules that isolate the guests of restricted projects. The
-//! cost depends on the size of a change, not of the cluster.
+//! policy is updated incrementally, so the cost depends on the size of a change, not on that of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -17,11 +17,11 @@ use super::policy::{self, GuestsByProject, ReservedAddresses};
 pub(super) struct Planner {
     /// The state that was read last.
     view: Option<StateView>,
-    /// The guests here, and all guests of the projects in `reachable_from`.
+    /// The guests on this member or moving to it, and all guests of the projects that are keys of `reachable_from`.
     guests: GuestsByProject,
     /// Project of each guest, which is its key in `guests`.
     project_by_guest: BTreeMap<InstanceId, ProjectName>,
-    /// For a project, the confined projects here that may reach it.
+    /// Maps a project to the confined projects that may reach its guests, and that have guests on this member.
     reachable_from: BTreeMap<ProjectName, BTreeSet<ProjectName>>,
     /// The projects whose guests have changed since the policy was made.
     changed_projects: BTreeSet<ProjectName>,
@@ -113,7 +113,8 @@ impl Planner {
             && active_move.to == Some(local_member)
             && active_move.from != local_member
         {
-            // An incoming guest has the plan's project and devices, and may run before the move is committed.
+            // An incoming guest may run here before its move is complete. It then already has the project and devices
+            // that the move plans for it.
             let plan = &active_move.plan;
             let spec = Spec {
                 devices: plan.spec.devices.clone(),
@@ -178,14 +179,14 @@ impl Planner {
     }
 }
 
-/// Returns the instances whose interfaces may differ between two states; `None` if any may. A table that was not changed
-/// is compared by its pointer.
+/// Returns the instances whose interfaces may differ between two states; `None` if all of them must be read again.
+/// Comparing a table that has not changed is cheap, because only pointers are compared.
 fn changed_instances(old_view: &StateView, new_view: &StateView) -> Option<BTreeSet<InstanceId>> {
-    let is_comparable = old_view.feature_level == new_view.feature_level
+    let has_same_shared_settings = old_view.feature_level == new_view.feature_level
         && old_view.networks == new_view.networks
         && old_view.projects == new_view.projects
         && old_view.profiles == new_view.profiles;
-    if !is_comparable {
+    if !has_same_shared_settings {
         return None;
     }
     let mut changed_ids = new_view.instances.changed_since(&old_view.instances)?;
