@@ -1,14 +1,13 @@
 //! Live migration, standby copies and failover: all the ways in which an instance moves to another member.
 //! `migration/README.md` explains the sequence.
 //!
-//! ```text
-//!   source --precopy rounds, then the cutover--> target      downtime: measures the cutover
-//!   standby: keeps copies on other members --> failover: takes over once the owner's lease has expired
-//!   all of them --Agent--> the agent of this member;  --basalt_transfer--> the data of volumes
-//! ```
+//! The modules `source` and `target` are the two sides of a live migration: precopy rounds, then the cutover, whose
+//! length `downtime` measures. `standby` keeps copies on other members, from which `failover` takes an instance over
+//! once its owner's lease has expired. All modules reach this member's agent through [`Agent`], and transfer the data
+//! of volumes with `basalt_transfer`.
 //!
-//! **Invariants.** The replicated state has the stage of each migration, and one command commits it. Until then the source
-//! owns the instance. Every step names an epoch, so a late or repeated one changes nothing.
+//! **Invariants.** The replicated state records the stage of each migration. A single command commits the migration,
+//! and until then the source owns the instance. Every step names an epoch, so a late or repeated step changes nothing.
 //!
 //! **Failure.** The agent may be killed at any point. Its next pass continues the migration, or aborts it.
 //!
@@ -26,7 +25,7 @@ pub mod pause_lock;
 mod precopy;
 pub mod source;
 pub mod standby;
-// The in-memory state of this member's migrations and guarded guests.
+// The in-memory state of this member's migrations, and of the guests that its lease guard watches.
 mod state;
 pub mod target;
 pub mod vm_transport;

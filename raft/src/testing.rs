@@ -55,7 +55,7 @@ impl LocalCluster {
         })
     }
 
-    /// Lets the replica of this member lag behind: until this is called with `None`, it shows an old state.
+    /// Simulates a replica that lags behind: `view` returns `outdated_view` until this method is called with `None`.
     pub fn lag(&self, outdated_view: Option<StateView>) {
         *self.outdated_view.lock() = outdated_view;
     }

@@ -1,4 +1,4 @@
-//! Ranks the members that can take a request.
+//! Ranks the members that can accept an instance. A `Request` describes the instance that is to be placed.
 
 use basalt_model::NodeId;
 use basalt_model::instance::Kind;
@@ -18,11 +18,12 @@ pub struct Score {
     pub is_not_preferred: bool,
     /// Whether the request is for a virtual machine, which would be emulated.
     pub is_emulated: bool,
-    /// Instances of the same family (`web-1`, `web-2`) in the failure domain, times 1000, divided by the number of its
-    /// members that accept instances; 0 if there is only one domain.
+    /// The number of siblings in the member's failure domain, times 1000, divided by the number of the domain's members
+    /// that accept instances; 0 if there is only one domain. Siblings are instances of one project whose names differ
+    /// only in a trailing number, such as `web-1` and `web-2`.
     pub sibling_density: u64,
-    /// CPU load in coarse steps. A heartbeat is too old and too noisy to show small differences, and a finer scale
-    /// would send a whole burst of requests to one member.
+    /// CPU load in coarse steps, from 0 (low) to 2 (high). The load comes from the member's last heartbeat, and is too
+    /// old and too noisy to show small differences. A finer scale would send a whole burst of requests to one member.
     pub load_step: u8,
     /// Committed memory including this request, in millionths of what the member may commit.
     pub committed_memory_ppm: u64,
@@ -34,7 +35,7 @@ pub struct Score {
 impl Score {
     pub(crate) fn of(capacity: &ClusterCapacity<'_>, candidate: &Candidate<'_>, request: &Request) -> Score {
         let domain = &capacity.domains[candidate.domain_index];
-        let siblings = if capacity.domains.len() > 1 {
+        let sibling_density = if capacity.domains.len() > 1 {
             domain.sibling_count(request) * 1000 / domain.accepting_member_count.max(1)
         } else {
             0
@@ -52,7 +53,7 @@ impl Score {
                 .preferred_member
                 .is_some_and(|preferred_member| preferred_member != candidate.member.id),
             is_emulated: request.kind == Kind::VirtualMachine && candidate.member.announced.emulates_vms,
-            sibling_density: siblings,
+            sibling_density,
             load_step: load_step(candidate),
             committed_memory_ppm: u64::try_from(millionths).unwrap_or(u64::MAX),
             instance_count: candidate.instance_count,
@@ -82,6 +83,7 @@ impl Score {
     }
 }
 
+/// Returns the step of a member's one-minute load average per CPU. An unknown load counts as low.
 fn load_step(candidate: &Candidate<'_>) -> u8 {
     let Some(load) = &candidate.load else { return 0 };
     let load_per_cpu = load.load1 / f64::from(candidate.member.announced.cpus.max(1));

@@ -46,8 +46,9 @@ pub trait Native: Send + Sync + Debug {
         Err(Error::unsupported(format!("volume {id}"), "its pool cannot resume sending a stream"))
     }
 
-    /// Like [`Streams::build`](crate::Streams::build), for a volume that can also receive native streams. The caller
-    /// must ensure that no complete volume exists, unless the build updates or replaces that volume.
+    /// Starts to build the volume `to`, like [`Streams::build`](crate::Streams::build), but the build can also receive
+    /// native streams. The caller must ensure that no complete volume with the same id exists, unless the build updates
+    /// or replaces that volume.
     async fn build(&self, to: &NewVolume, base: Option<SnapshotId>) -> Result<Box<dyn NativeBuild>, Error>;
 }
 

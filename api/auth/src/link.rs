@@ -31,6 +31,8 @@ pub(crate) struct UnsavedLink {
 }
 
 impl UnsavedLink {
+    /// `source` says how the user is authenticated: by the link alone, by the identity provider, or by a password that
+    /// the link lets the user choose.
     pub(crate) fn new(identity: IdentityId, source: Source) -> Self {
         let lifetime_secs = match source {
             Source::Link => OWN_LINK_LIFETIME,
@@ -66,7 +68,8 @@ impl UnsavedLink {
     }
 }
 
-/// Makes a link that logs in as the caller.
+/// Creates a link that logs its holder in as the caller. For a caller on the unix socket, this works even without a
+/// quorum: the link is then stored only in this member's memory.
 pub async fn create(call: &Call, auth: &Authenticator) -> Result<wire::Link, Error> {
     let identity = token::require_credential_creator(call)?;
     let is_on_unix_socket = identity.method == Method::Unix && call.caller.principal.login.is_none();

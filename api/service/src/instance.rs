@@ -19,10 +19,10 @@ pub mod owner;
 // Generated names: an adjective and an animal.
 mod petname;
 pub mod placement;
-// Preserves the security settings from profiles in restores and copies.
+// Preserves the security settings that an instance inherited from its profiles, when it is restored or copied.
 mod protection;
 pub mod rebuild;
-// Reconnects the interfaces that a restore has disabled.
+// Reconnects the interfaces that a restore disabled because their network or ACL was missing.
 mod reconnect;
 mod refresh;
 mod refresh_config;
@@ -34,6 +34,7 @@ pub(crate) mod shared_volumes;
 mod size;
 pub mod snapshot;
 pub mod state;
+// Checks for requests that need a stopped instance.
 mod stopped;
 pub mod volatile;
 
@@ -110,6 +111,7 @@ pub async fn put(mut call: Call, name: String, body: Put) -> Outcome {
     operation_spec.metadata.extend(warning.clone().map(|warning| ("warning".to_owned(), Value::from(warning))));
     let operation = call.continue_in_operation(operation_spec, |call, _| async move {
         let Some(generation) = generation_to_await else { return Ok(Map::new()) };
+        // `pending_reason` says why a part of the change has not taken effect in the running guest yet.
         let pending_reason = call.await_instance_or_revert(instance, generation).await?;
         let combined_warning = pending_reason
             .map(|pending_reason| warning.into_iter().chain([pending_reason]).collect::<Vec<_>>().join("; "));
@@ -164,17 +166,17 @@ async fn update(call: &Call, instance: &Instance, new_spec: Spec) -> Result<(Opt
     let affects_guest = !new_spec.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &new_spec, Some(instance));
     // An update keeps the volatile keys that it omits, so removing `volatile.apply_template` takes a separate command.
-    let template_withdrawal = volatile::template_withdrawal_command(instance, &new_spec);
-    let may_resize = new_spec.devices != instance.spec.devices || new_spec.profiles != instance.spec.profiles;
-    if may_resize {
+    let template_key_removal = volatile::template_withdrawal_command(instance, &new_spec);
+    let may_change_devices = new_spec.devices != instance.spec.devices || new_spec.profiles != instance.spec.profiles;
+    if may_change_devices {
         spec::check_ineffective_settings(&call.view, &instance.project, &new_spec, Some(instance))?;
     }
     let spec = Box::new(volatile::without_unchanged_volatile(&instance.spec, new_spec));
     let update = Command::Instance(InstanceCommand::UpdateSpec { id: instance.id, expected_generation, spec });
-    if may_resize {
+    if may_change_devices {
         crate::root_size::check_content_fits(call, &update, &[instance]).await?;
     }
-    for command in std::iter::once(update).chain(template_withdrawal) {
+    for command in std::iter::once(update).chain(template_key_removal) {
         call.propose(command).await?;
     }
     call.publish_instance_event("instance-updated", instance);

@@ -9,9 +9,9 @@ use crate::error::Error;
 pub type Outcome = Result<AcceptedChange, Error>;
 /// Result of a request for one object, with its ETag if it can be edited.
 pub type ObjectResult<T> = Result<(T, Option<String>), Error>;
-/// Result of a request for a list: the objects, each with its URL.
+/// Result of a request for a list: pairs of an object's URL and the object.
 pub type ListResult<T> = Result<Vec<(String, T)>, Error>;
-/// Result of an operation.
+/// Result of an operation: the metadata that it reports to the client on success.
 pub type OperationResult = Result<Map<String, Value>, Error>;
 
 /// An accepted change, with warnings for the user.

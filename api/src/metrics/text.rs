@@ -29,13 +29,15 @@ pub(crate) struct DaemonSample {
 /// A Prometheus metric family.
 struct Family {
     name: &'static str,
+    /// The Prometheus type: `gauge` or `counter`.
     kind: &'static str,
     help: &'static str,
     /// The formatted labels and the value of each sample.
     samples: Vec<(String, f64)>,
 }
 
-/// Naming scheme for metrics of instances and of the daemon. Metrics from the registry always have Basalt's names.
+/// Naming scheme for metrics of instances and of the daemon. The metrics that other modules keep in the Prometheus
+/// `Registry` always have Basalt's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NamingScheme {
     Lxd,
@@ -55,7 +57,7 @@ impl NamingScheme {
         }
     }
 
-    /// Returns the full name of the metric that LXD and Incus call `name` after their prefix.
+    /// Returns the name of a metric in this scheme. `name` is its name in LXD and Incus, without `lxd_` or `incus_`.
     fn full_name(self, name: &str) -> String {
         match self {
             NamingScheme::Lxd => format!("lxd_{name}"),
@@ -297,7 +299,7 @@ fn cpu_seconds_family(instances: &[InstanceSample]) -> Family {
             continue;
         }
         let user_and_system_ns = instance.live_state.cpu_user_ns + instance.live_state.cpu_system_ns;
-        // If only the sum is known, it counts as user time.
+        // If only the total CPU time is known, all of it is reported as user time.
         let user_ns =
             if user_and_system_ns == 0 { instance.live_state.cpu_ns } else { instance.live_state.cpu_user_ns };
         let steal = if instance.kind == Kind::VirtualMachine.as_str() {

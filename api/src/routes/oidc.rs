@@ -37,15 +37,16 @@ pub(crate) fn add_challenge_headers(state: &ClusterState, headers: &mut HeaderMa
 }
 
 async fn login(call: HttpCall) -> Reply {
-    let url = match oidc::web_url(&call.view) {
+    let public_url = match oidc::web_url(&call.view) {
         Ok(url) => url,
         Err(error) => return redirect_with_error(&error),
     };
-    // The cookie must be set for the host of the callback, so the browser is first redirected there. The `moved`
-    // parameter prevents a redirect loop behind a proxy that changes `Host`.
+    // The provider sends the browser back to the cluster's public URL, so the login cookie must be set for that host.
+    // A browser that used another host is first redirected to the public URL. The `moved` parameter marks this
+    // redirect, which prevents a loop behind a proxy that changes `Host`.
     let host = call.headers.get(HOST).and_then(|host| host.to_str().ok());
-    if url.split_once("://").map(|(_, public_host)| public_host) != host && !call.flag("moved") {
-        return redirect(&format!("{url}{LOGIN_PATH}?moved=1"), None);
+    if public_url.split_once("://").map(|(_, public_host)| public_host) != host && !call.flag("moved") {
+        return redirect(&format!("{public_url}{LOGIN_PATH}?moved=1"), None);
     }
     match call.api.oidc.begin_browser_login(&call.service).await {
         Ok((location, cookie)) => redirect(&location, Some(&cookie)),
@@ -88,7 +89,7 @@ fn redirect(location: &str, cookie: Option<&str>) -> Reply {
     Response::builder()
         .status(StatusCode::SEE_OTHER)
         .header(LOCATION, location)
-        // Not `Strict`: the browser comes back from another site.
+        // With `SameSite=Strict`, the browser would not send the cookie when it returns from the provider's site.
         .header(SET_COOKIE, format!("{COOKIE_NAME}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax"))
         .header(REFERRER_POLICY, "no-referrer")
         .body(Body::empty())

@@ -38,12 +38,15 @@ use crate::reply::{self, Reply};
 
 /// Bytes of a file read at once.
 const CHUNK_BYTES: usize = 128 * 1024;
-/// Longest target of a link, in bytes: no path is longer.
+/// Longest target of a symbolic link, in bytes (`PATH_MAX`).
 const MAX_LINK_TARGET_BYTES: usize = 4096;
 /// Memory limit for the names of a directory in one response, in bytes.
 const MAX_LISTING_BYTES: usize = 64 << 20;
 const DEFAULT_FILE_MODE: u32 = 0o644;
 const DEFAULT_DIR_MODE: u32 = 0o750;
+/// Values for the last argument of `Files::stat`: whether to follow a symbolic link at the end of the path.
+const FOLLOW_LINK: bool = true;
+const KEEP_LINK: bool = false;
 
 /// What a request reads if its path ends in a symbolic link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,10 +71,10 @@ impl LinkMode {
 pub(crate) async fn get(files: Arc<dyn Files>, tree: Tree, path: &str, links: LinkMode, method: &Method) -> Reply {
     let path = decode_path(path)?;
     let to_api_error = |error| file_error(&path, error);
-    // The last argument says whether to follow a link at the end of the path.
-    let mut file_attributes = files.stat(tree, &path, false).await.map_err(to_api_error)?;
+    let mut file_attributes = files.stat(tree, &path, KEEP_LINK).await.map_err(to_api_error)?;
     if file_attributes.kind == FileKind::Symlink && links == LinkMode::Follow {
-        file_attributes = files.stat(tree, &path, true).await.map_err(|error| link_target_error(&path, error))?;
+        file_attributes =
+            files.stat(tree, &path, FOLLOW_LINK).await.map_err(|error| link_target_error(&path, error))?;
     }
     let wants_body = *method != Method::HEAD;
     let mut response = match file_attributes.kind {
@@ -110,7 +113,7 @@ pub(crate) async fn list(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply
     )
 }
 
-/// Like [`get`], for a file in a backup.
+/// Like [`get`], for a file in the backup `id` of the backup target `target`.
 ///
 /// # Errors
 /// The file does not exist or cannot be read.
@@ -202,7 +205,7 @@ pub(crate) async fn post(
 pub(crate) async fn delete(files: Arc<dyn Files>, tree: Tree, path: &str) -> Reply {
     let path = decode_path(path)?;
     let to_api_error = |error| file_error(&path, error);
-    match files.stat(tree, &path, false).await.map_err(to_api_error)?.kind {
+    match files.stat(tree, &path, KEEP_LINK).await.map_err(to_api_error)?.kind {
         FileKind::Dir => files.remove_dir(tree, &path).await.map_err(to_api_error)?,
         FileKind::File
         | FileKind::Symlink
@@ -224,10 +227,11 @@ pub(crate) async fn sftp(spawner: &Spawner, files: Arc<dyn Files>, tree: Tree, m
     let Some(upgrade) = upgrade else {
         return Err(Error::Refused("Missing or invalid upgrade header".into()));
     };
-    // Report errors over HTTP now, rather than on every request of the session.
+    // Check that the files are accessible, so that an error is reported once over HTTP, rather than for every request
+    // of the SFTP session.
     let root = Path::new("/");
-    files.stat(tree, root, true).await.map_err(|e| file_error(root, e))?;
-    // The lease ends when the caller loses its rights, and with it the session.
+    files.stat(tree, root, FOLLOW_LINK).await.map_err(|e| file_error(root, e))?;
+    // A `RightsLease` lasts as long as the caller keeps its access rights. The session is closed when it ends.
     let rights_lease = request.extensions_mut().remove::<RightsLease>();
     spawner.spawn("api sftp", async move {
         let lease_ended = async {
@@ -276,7 +280,7 @@ fn mode_header(headers: &HeaderMap) -> Result<Option<u32>, Error> {
 async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, new_attributes: SetAttributes) -> Result<(), FileError> {
     match files.mkdir(tree, path, new_attributes.mode.unwrap_or(DEFAULT_DIR_MODE)).await {
         Ok(()) => {}
-        Err(FileError::Exists) if files.stat(tree, path, true).await?.kind == FileKind::Dir => {}
+        Err(FileError::Exists) if files.stat(tree, path, FOLLOW_LINK).await?.kind == FileKind::Dir => {}
         Err(error) => return Err(error),
     }
     if new_attributes == SetAttributes::default() {
@@ -289,7 +293,7 @@ async fn make_dir(files: &dyn Files, tree: Tree, path: &Path, new_attributes: Se
 /// Creates a symbolic link. Replaces an existing link, but no other kind of file.
 async fn make_link(files: &dyn Files, tree: Tree, target: &Path, path: &Path) -> Result<(), FileError> {
     match files.symlink(tree, target, path).await {
-        Err(FileError::Exists) if files.stat(tree, path, false).await?.kind == FileKind::Symlink => {}
+        Err(FileError::Exists) if files.stat(tree, path, KEEP_LINK).await?.kind == FileKind::Symlink => {}
         result => return result,
     }
     if files.readlink(tree, path).await? == target {

@@ -20,13 +20,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use crate::window::Window;
 
-/// Size of a full chunk in bytes. One block of a volume stream just fits, so that no block is copied twice.
+/// Size in bytes of a full chunk, the buffer in which data is passed to the connection. One block of a volume stream
+/// just fits into a chunk, so that no block is copied twice.
 const CHUNK_SIZE: usize = 260 << 10;
-/// A write of this size allocates a full chunk, since growing the chunk would copy all that it holds.
+/// A write of at least this size allocates a full chunk at once, because growing a chunk would copy its content.
 const LARGE_WRITE_SIZE: usize = 64 << 10;
-/// Unused bytes before a full chunk. On AMD Zen 3, `memcpy` of glibc 2.36 is 25 times slower if the destination is 1 to
-/// 31 bytes further into its page than the source. Between page-aligned buffers, both the length prefix and the TLS
-/// record header would cause such an offset.
+/// Unused bytes before a full chunk, which avoid a slow case of `memcpy`. On AMD Zen 3, `memcpy` of glibc 2.36 is 25
+/// times slower if the destination is 1 to 31 bytes further into its page than the source. Without the padding, the
+/// buffers would be page-aligned, and both the length prefix and the TLS record header would cause such an offset.
 const CHUNK_PADDING: usize = 128;
 /// Longest message in bytes. A message that names 10,000 snapshots has about 1 MB.
 const MAX_MESSAGE_SIZE: usize = 16 << 20;
@@ -64,6 +65,7 @@ impl Input {
         Poll::Ready(true)
     }
 
+    /// Moves at most `max_length` bytes from `chunk` to `buffer`, and returns their number.
     fn take(&mut self, max_length: usize, buffer: &mut ReadBuf<'_>) -> usize {
         let length = max_length.min(self.chunk.len()).min(buffer.remaining());
         buffer.put_slice(&self.chunk.split_to(length));
@@ -151,7 +153,7 @@ impl Output {
         self.window.end();
     }
 
-    /// Returns the session's window, on which the caller can wait for the end of the streams.
+    /// Returns the session's buffers, through which the caller can wait for the end of the streams.
     pub(crate) fn window(&self) -> Arc<Window> {
         self.window.clone()
     }
@@ -204,7 +206,8 @@ impl AsyncWrite for SectionWriter<'_> {
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        // A part is not split to fill a chunk: growing the chunk would copy all that it holds.
+        // A part that does not fit into the current chunk starts a new chunk. It is not split to fill the current one,
+        // because growing that chunk would copy its content.
         let length = bytes.len().min(CHUNK_SIZE - LENGTH_SIZE);
         ready!(out.poll_space(cx, LENGTH_SIZE + length))?;
         out.chunk.put_u32_le(u32::try_from(length).unwrap_or(u32::MAX));
@@ -232,7 +235,7 @@ pub(crate) struct SectionReader<'a> {
 /// What comes next in a section.
 #[derive(Clone, Copy)]
 enum Part {
-    /// This many bytes of data, followed by a length.
+    /// This many bytes of data, followed by the length of the next part or by a marker.
     Data(usize),
     /// The length of a reason.
     Failure,

@@ -26,12 +26,13 @@ const BRIDGE_UPDATE_PAUSE_PER_INSTANCE: Duration = Duration::from_micros(400);
 const NEW_POOL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two checks of a shared pool during an outage.
 const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A shared pool whose check takes this long to fail is unresponsive. A faster failure needs an administrator.
+/// A shared pool whose check takes this long to fail counts as unresponsive, and its check is repeated. A faster
+/// failure indicates a fault that an administrator must correct.
 const STALLED_CHECK_THRESHOLD: Duration = Duration::from_secs(5);
 /// How long a pass over all pools waits for a pool that hangs.
 const POOL_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Same limit for the first pass after the host has booted: guests start in their configured order only from open
-/// pools, and a pool may be slow after a crash.
+/// Replaces `POOL_CHECK_TIMEOUT` in the first pass after the host has booted. It is longer because guests start in
+/// their configured order only if their pools are open, and a pool may be slow to open after a crash.
 const BOOT_POOL_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long after its boot a host counts as still starting.
 const BOOT_PERIOD: Duration = Duration::from_secs(600);
@@ -89,8 +90,8 @@ impl BackgroundTasks {
         }
     }
 
-    /// Waits until the pool's state on this host is known, at most `NEW_POOL_TIMEOUT`: an instance may have arrived
-    /// with its pool.
+    /// Waits until this host has tried to open the pool, at most `NEW_POOL_TIMEOUT`. An instance and its pool may have
+    /// been created at nearly the same time, so the pool may not be open yet.
     pub(super) async fn wait_for_pool(&self, ctx: &Context, pool: &Pool) {
         let mut pool_checked = self.pool_checked.subscribe();
         let open_attempt =
@@ -145,7 +146,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
         |background| &background.wake_images,
         |agent| async move {
             agent.ctx.images.sweep(&*agent.ctx.cluster, &agent.ctx.pools, &agent.ctx.cluster.view()).await;
-            // Remove the unpacked images of tenants with a quota from the pools in which no instance uses them.
+            // For tenants with a quota, remove each unpacked image from the pools in which no instance uses it.
             agent.ctx.images.evict_unused_tenant_images(&*agent.ctx.cluster, &agent.ctx.pools).await;
         },
     );
@@ -154,8 +155,8 @@ pub(super) fn start(agent: &Arc<Agent>) {
         "full pass",
         |background| &background.never_notified,
         |agent| async move {
-            // Wakes every instance that is assigned to this host or has left traces on it, and every volume with work
-            // to do.
+            // Starts a pass for every instance that is assigned to this host or has leftovers on it, and for every
+            // volume with pending work.
             agent.full_pass(&agent.ctx.cluster.view()).await;
         },
     );
@@ -222,7 +223,8 @@ pub(super) async fn watch_firewall(agent: Arc<Agent>) {
     }
 }
 
-/// Wakes the task for networks when the host gets an address: guests of restricted projects must not reach its subnet.
+/// Wakes the task for networks when the host gets a new IP address, because guests of restricted projects must not
+/// reach the subnet of that address.
 pub(super) async fn watch_addresses(agent: Arc<Agent>) {
     let watch_loop = async {
         let mut addresses = NewAddresses::watch()?;
@@ -241,8 +243,8 @@ pub(super) async fn watch_addresses(agent: Arc<Agent>) {
 }
 
 impl Agent {
-    /// Checks each storage pool in its own task, and waits at most `time_limit` for the local ones. A check that hangs
-    /// continues in its task; the pools are checked again when it ends.
+    /// Checks each storage pool in its own task, and waits at most `time_limit` for the pools that are not shared. A
+    /// check that hangs continues in its task; the pools are checked again when that check ends.
     pub(super) async fn check_pools(self: &Arc<Self>, view: &StateView, time_limit: Duration) {
         let checks = self.ctx.pools.names_to_reconcile(view).into_iter().filter_map(|name| {
             let pool_lock = self.ctx.pools.try_lock_pool(&name)?;
@@ -307,6 +309,7 @@ impl Agent {
     }
 }
 
+/// Runs `work` whenever the signal that `select_signal` returns is notified, and otherwise after `FULL_PASS_INTERVAL`.
 fn spawn_periodic_task<W, F>(
     agent: &Arc<Agent>,
     name: &'static str,

@@ -1,10 +1,9 @@
 //! Decisions that only the leader makes. Each controller is one file with one decision; [`run`] is the loop they share.
 //!
-//! ```text
-//! every member: not the leader --> reset_as_follower() ... half a second ... again
-//! the leader:   linearizable read --> on_leadership(term) --> run_pass(view) --> Wake --> change | event | timer --> ...
-//!                                        '--- no longer leader in this term, or cut off: back to reset_as_follower()
-//! ```
+//! A member that is not the leader calls `reset_as_follower` every half second. A new leader makes a linearizable read,
+//! calls `on_leadership`, and then calls `run_pass` repeatedly. Each pass returns a [`Wake`], which says when the next
+//! pass starts: after a state change, another event or a timeout. When the member stops leading in that term, or loses
+//! contact with the quorum, it returns to `reset_as_follower`.
 //!
 //! **Invariants.** Every controller runs on every member and acts only while that member leads. Two leaders acting at
 //! once, around a change of leadership, are harmless: apply checks each decision against the current state. A pass does
@@ -69,7 +68,8 @@ pub struct Wake {
     minimum_delay: Duration,
     /// Maximum time to wait for a change or an event after the minimum delay.
     timeout: Duration,
-    /// Last version whose changes the controller already knows; `None` for the version of the pass.
+    /// Changes up to this version of the state do not wake the controller. `None` stands for the version of the view
+    /// that the pass was given.
     seen_version: Option<Version>,
 }
 
@@ -107,7 +107,8 @@ async fn follow_and_lead(controller: &mut dyn Controller, cluster: &dyn Cluster)
     loop {
         controller.reset_as_follower();
         match leadership_term(cluster) {
-            // A new leader may not have applied the old leader's last decisions yet.
+            // A new leader may not have applied the old leader's last decisions yet. The linearizable read waits for
+            // them.
             Some(term) if cluster.linearizable().await.is_ok() => {
                 controller.on_leadership(term);
                 run_passes(controller, cluster, term).await;
@@ -123,7 +124,8 @@ async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term
         let view = cluster.view();
         let pass = async {
             let wake = controller.run_pass(&view).await;
-            // Even a sleep of zero lasts until the timer's next millisecond, and every new instance would wait for that.
+            // Even a sleep of zero lasts until the timer's next millisecond, which would delay the placement of every
+            // new instance.
             if !wake.minimum_delay.is_zero() {
                 tokio::time::sleep(wake.minimum_delay).await;
             }
@@ -145,7 +147,8 @@ async fn run_passes(controller: &mut dyn Controller, cluster: &dyn Cluster, term
 /// Returns the term in which this member leads. `None` also for a leader that has lost contact with the quorum.
 fn leadership_term(cluster: &dyn Cluster) -> Option<u64> {
     let raft_status = cluster.raft_status();
-    // The status is stale after an election timeout without contact with the quorum.
+    // `is_view_stale` is set after an election timeout without contact with the quorum. On the leader,
+    // `since_leader_contact` is the time since a quorum last answered.
     let is_confirmed =
         !raft_status.is_view_stale || raft_status.since_leader_contact.is_some_and(|age| age < QUORUM_CONTACT_TIMEOUT);
     (is_confirmed && raft_status.leader == Some(raft_status.local_id)).then_some(raft_status.term)

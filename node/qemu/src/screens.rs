@@ -1,4 +1,5 @@
-//! The protocols in which QEMU serves the screen of a VM. None of them changes what the guest sees, or its saved state.
+//! The protocols in which QEMU serves the screen of a VM. The choice of protocols changes neither the hardware that the
+//! guest sees nor the VM's saved state.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ pub(crate) struct ScreenProtocols {
     pub(crate) vnc: bool,
 }
 
-/// Whether this QEMU has its keyboard layouts. Without them, a VM with VNC does not start.
+/// Whether the keyboard layouts are installed for the QEMU program at `qemu` (`PREFIX/bin/PROGRAM`). Without them, a VM
+/// with VNC does not start.
 pub(crate) fn has_keymaps(qemu: &Path) -> bool {
     fs::canonicalize(qemu)
         .is_ok_and(|qemu| qemu.ancestors().nth(2).is_some_and(|prefix| fs::is_file(prefix.join(KEYMAP))))

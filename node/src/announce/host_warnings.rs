@@ -18,7 +18,8 @@ use tokio::sync::watch;
 
 use super::soft_limits;
 
-/// Time between two checks: a user may have deleted the warning.
+/// Interval between two updates of the warnings. They are updated even if the host has not changed, because a user may
+/// have deleted a warning.
 const PERIOD: Duration = Duration::from_secs(2);
 /// Minimum interval between two scans of the host's firewall rules, which other programs can change at any time.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -33,8 +34,8 @@ type BlockedNetworks = BTreeMap<NetworkName, String>;
 #[derive(Debug, Default)]
 struct FirewallScans {
     last_blocked: Option<BlockedNetworks>,
-    /// Networks that the last two scans both found blocked: a firewall may drop everything while it loads its rules.
-    /// `None` until there have been two scans.
+    /// Networks that the last two scans both found blocked. One scan is not enough, because a firewall may drop
+    /// everything while it loads its rules. `None` until there have been two scans.
     confirmed_blocked: Option<BlockedNetworks>,
 }
 
@@ -55,7 +56,7 @@ pub struct HostWarnings {
     pub local_member: NodeId,
     /// What the host cannot do, each with the remedy.
     pub missing_facilities: Vec<String>,
-    /// Whether its kernel discards soft limits on memory.
+    /// Whether the host's kernel ignores soft limits on memory.
     pub discards_soft_limits: bool,
     pub networks: Arc<Networks>,
     /// Why Open vSwitch does not work.
@@ -124,6 +125,8 @@ impl HostWarnings {
             | Kind::IncompleteCopy
             | Kind::TrafficLimit => false,
         };
+        // This task resolves only the warnings that it is responsible for. `has_own_reporter` excludes the warnings
+        // that the leader's warning controller raises and resolves.
         let is_managed_cause =
             |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.local_member) && is_checked(cause);
         let problems = self.causes(&view, blocked_networks, &pools);
@@ -192,7 +195,8 @@ fn pool_warnings(health: &Health, grow_command: Option<String>) -> [(Kind, Optio
         Some(command) => format!("{why}: free some space, or enlarge the pool with `{command}`"),
         None => why,
     });
-    // Do not suggest enlarging a pool file that its disk cannot hold.
+    // A pool is overcommitted if the files that back the pools can outgrow the host's disk. Enlarging the pool would
+    // not help then, so it is not suggested.
     let space_message = if health.is_overcommitted {
         let why = "The files of the pools can grow by more than the disk of the state directory can spare: free some space on \
                    that disk or enlarge it, or move to a pool on another disk";
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pool_keeps_its_warnings_until_it_is_looked_at() {
+    async fn a_pool_keeps_its_warnings_until_it_is_checked() {
         let cluster = LocalCluster::initialised_with(testing::init());
         for pool in ["default", "fast"] {
             cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool(pool)))).unwrap();
@@ -264,7 +268,7 @@ mod tests {
         let [first, second] = ["default", "fast"].map(|name| PoolName::new(name).unwrap());
         for (pools, expected) in [
             (vec![(&first, &ill), (&second, &ill)], vec!["default", "fast"]),
-            // After a restart, nobody knows yet.
+            // After a restart, no pool has been checked yet, so the warnings stay.
             (vec![], vec!["default", "fast"]),
             (vec![(&first, &Health::default())], vec!["fast"]),
             (
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sees_that_a_pool_is_full_learns_how_it_grows() {
+    fn the_warning_about_a_full_pool_says_how_to_enlarge_it() {
         let health = Health { space_warning: Some("Less than 5% is free".into()), ..Health::default() };
         let filling = |grow: Option<&str>| pool_warnings(&health, grow.map(str::to_owned))[1].1.clone().unwrap();
         assert_eq!(filling(None), "Less than 5% is free");
@@ -317,7 +321,7 @@ mod tests {
         let blocked = ("/1.0/networks/lab".to_owned(), "a table drops DHCP requests".to_owned());
         warnings.update_warnings(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;
         assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked.clone()]));
-        // The agent has just started again: the user may have acknowledged the warning.
+        // After a restart of the agent there is no scan yet. The warning must stay: a user may have acknowledged it.
         warnings.update_warnings(None).await;
         assert_eq!(reported(), BTreeMap::from([missing.clone(), blocked]));
         warnings.update_warnings(Some(&BlockedNetworks::new())).await;
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn one_look_is_not_enough() {
+    fn a_network_counts_as_blocked_only_after_two_scans() {
         let found = |names: &[&str]| -> BlockedNetworks {
             names.iter().map(|name| (NetworkName::new(*name).unwrap(), "a table drops it".to_owned())).collect()
         };

@@ -1,5 +1,6 @@
-//! The client side of the cluster port: usually one connection per request, over mutual TLS with resumed sessions. All calls to
-//! other members use it, except Raft's and the join request, which is sent before a host has an identity.
+//! The client side of the cluster port: usually one connection per request, over mutual TLS with resumed sessions. All
+//! requests to other members use this client, except those of Raft and the join request. The join request is sent
+//! before a host has an identity, which is its certificate and key as a member.
 //!
 //! **Deadlines.** Connecting takes at most [`CONNECT_TIMEOUT`]. Waiting for a response ends if the member goes offline;
 //! callers that know how long a response may take set their own deadline. Once the head of the response has arrived,
@@ -42,6 +43,7 @@ pub struct PeerClient {
     supervisor: Supervisor,
     /// `None` until this node has an identity.
     tls: ArcSwapOption<rustls::ClientConfig>,
+    /// The TLS handshakes in progress.
     handshakes: Handshakes,
 }
 
@@ -87,9 +89,9 @@ impl PeerClient {
         let tls = self.tls.load_full().ok_or_else(|| unreachable("this node is not part of a cluster".into()))?;
         let server_name = basalt_raft::pki::node_server_name(node);
         let open_result = https::open(&member.announced.cluster_address, server_name, tls, CONNECT_TIMEOUT).await;
-        let (sender, driver) = open_result.map_err(|e| unreachable(describe_failure(&e)))?;
+        let (sender, connection_future) = open_result.map_err(|e| unreachable(describe_failure(&e)))?;
         self.supervisor.spawn("peer connection", OnPanic::Log, async move {
-            if let Err(error) = driver.with_upgrades().await {
+            if let Err(error) = connection_future.with_upgrades().await {
                 tracing::debug!(%error, "connection to another member ended");
             }
         });
@@ -114,7 +116,7 @@ impl PeerClient {
         }
     }
 
-    /// Returns the name of a member, or its number if it was removed.
+    /// Returns the name of a member, or its node id if it was removed.
     pub(super) fn member_name(&self, node: NodeId) -> String {
         self.cluster.view().members.get(&node).map_or_else(|| node.to_string(), |member| member.name.to_string())
     }
@@ -248,7 +250,8 @@ impl Peers for PeerClient {
             // connection.
             return Ok(Response::from_parts(head, Body::empty()));
         }
-        strip_hop_headers(&mut head.headers, false);
+        let is_upgrade_accepted = false;
+        strip_hop_headers(&mut head.headers, is_upgrade_accepted);
         Ok(Response::from_parts(head, Body::new(body)))
     }
 }

@@ -23,7 +23,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Instance states by id, as sent between members.
 type States = Vec<(InstanceId, LiveState)>;
 
-/// Serves the latest live states of this member's guests, from `samples`.
+/// Serves the live states of this member's guests. `samples` holds the agent's latest measurements.
 pub fn routes(samples: Arc<Samples>) -> Router {
     async fn live(State(samples): State<Arc<Samples>>) -> Json<States> {
         Json(samples.all().into_iter().collect())
@@ -66,8 +66,8 @@ impl PeerLiveStates {
     }
 }
 
-/// Merges the members' answers. Omits a member's report on a guest that has another owner, because a lost member cannot
-/// retract it.
+/// Merges the members' answers, and keeps each guest's state only if it comes from the guest's current owner. The last
+/// answer of a failed member stays in the cache, even after its guests have been started elsewhere.
 fn from_current_owners(
     state: &ClusterState,
     cached_states: &BTreeMap<NodeId, CachedStates>,

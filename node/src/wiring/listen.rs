@@ -31,7 +31,7 @@ use crate::peer::{backup_targets, estimates, images, live, standbys, streams, tr
 use crate::recover::serve;
 
 pub(super) struct Listeners {
-    /// Empty until this node has an identity.
+    /// The TLS configuration of the cluster port. Empty until this node has its certificate as a member.
     pub(super) cluster_tls: TlsSlot,
     socket: PathBuf,
 }
@@ -62,7 +62,7 @@ pub(super) async fn open(
     block_in_place(|| nix::unistd::chown(&socket, None, config.socket_group))
         .with_context(|| format!("cannot set the group of {}", socket.display()))?;
     fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o660))?;
-    // The guard refuses requests while this member is held back: see `level_guard`.
+    // The guard refuses requests while the cluster's feature level is below the minimum that this release needs.
     let guard = RequestGuard::new(services.cluster.clone());
     let routes = guard.protect(basalt_api::router(api));
     let router = routes.clone().merge(guard.protect(control::routes(services)));
@@ -94,7 +94,8 @@ pub(super) async fn open(
     );
 
     let cluster_listener = bind(config.cluster_listen).await?;
-    // Start these last, so that an address for browsers or metrics cannot take the ports bound above.
+    // Start the optional listeners for browsers and metrics last, so that their configured addresses cannot take the
+    // ports of the public API and of the cluster.
     for (name, service) in [
         (
             "web port",
@@ -151,14 +152,14 @@ async fn follow_certificates(
     }
 }
 
-/// Returns the protocol that carries the leader's Raft entries and heartbeats.
+/// Returns the protocol that the cluster port serves besides HTTP. It carries the leader's Raft entries and heartbeats.
 fn raft_frame_protocol(raft: Arc<RaftCluster>) -> OtherProtocol {
     let serve = Arc::new(move |stream| raft.clone().serve_frames(stream).boxed());
     OtherProtocol { name: basalt_raft::tls::FRAMES_PROTOCOL, serve, config: None }
 }
 
-/// Routes for all other traffic between members. Mutual TLS has verified that the caller holds a certificate of the CA; the
-/// middleware here finds out which member it is.
+/// Returns the HTTP routes of the cluster port. Mutual TLS has verified that the caller holds a certificate of the
+/// cluster's CA; the middleware here finds out which member the caller is.
 fn cluster_router(
     routes: Router,
     guard: &RequestGuard,
@@ -191,12 +192,12 @@ fn cluster_router(
         .layer(middleware::from_fn_with_state(callers.clone(), only_members));
     let raft = raft.service().layer(middleware::from_fn(pass_certificate_to_raft));
     let api = routes.layer(middleware::from_fn_with_state(callers, only_members));
-    // tonic's router answers unknown paths with its own "unimplemented"; one fallback is enough.
+    // Raft's gRPC router (tonic) has its own fallback for unknown paths. It is removed, so that only the API's remains.
     api.merge(internal_routes).merge(raft.reset_fallback())
 }
 
-/// Passes the certificate on to Raft, which checks it itself: a member that has just joined has no state to check it
-/// against.
+/// Passes the caller's certificate on to Raft, which checks the certificate itself. `only_members` cannot be used here,
+/// because a member that has just joined has no replicated state in which to look the caller up.
 async fn pass_certificate_to_raft(mut request: Request, next: Next) -> Response {
     if let Some(Origin::Cluster { certificate, .. }) = request.extensions().get::<Origin>() {
         let peer_certificate = basalt_raft::transport::PeerCertificate(certificate.fingerprint.clone());
@@ -222,10 +223,11 @@ async fn only_members(
     next.run(request).await
 }
 
-/// Finds members by their certificates. Searching all members at each heartbeat would take quadratic time in total.
+/// Finds members by their certificates. The results are cached, because searching all members at the heartbeat of
+/// every member would take quadratic time.
 struct Callers {
     cluster: Arc<RaftCluster>,
-    /// A cache. Each hit is verified against the state.
+    /// Each hit in this cache is verified against the replicated state.
     members_by_fingerprint: Mutex<BTreeMap<Fingerprint, NodeId>>,
 }
 

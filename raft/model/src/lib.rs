@@ -8,9 +8,9 @@
 //! queries on them, in terms of the ids, names and keys of `basalt_schema`. No tokio, no disk, no network.
 //!
 //! **Invariants.** [`ClusterState::apply`] is a pure function of the state and the command: no clock, no randomness, no
-//! environment, no hash order. It validates and never chooses: ids, placement, addresses and timestamps are part of the
-//! command. A refusal is data ([`Rejected`]), the same on every replica. [`invariant::check`] defines what holds after
-//! every apply.
+//! environment, no iteration order of hash maps. It validates and never chooses: ids, placement, addresses and
+//! timestamps are part of the command. A refusal is an ordinary result ([`Rejected`]), the same on every replica.
+//! [`invariant::check`] defines what holds after every apply.
 //!
 //! **Failure.** Refusals are the only failures. A panic in `apply` is a bug, and property tests look for it.
 
@@ -20,6 +20,7 @@ pub mod address_set;
 pub mod apply;
 pub mod backup;
 pub mod backup_target;
+// Devices that bind an instance to its member.
 mod bound_devices;
 pub mod ca_rotation;
 // The trait that the command type of each kind of object implements.
@@ -35,10 +36,11 @@ pub mod evacuation;
 // Private keys that release 0.1.0 stored, and so exposed, as part of a certificate.
 pub mod exposed_keys;
 pub mod failover;
-// Disks and interfaces that a microVM holds until it stops.
+// Disks and interfaces that cannot be detached from a microVM until it stops.
 pub mod held_device;
 pub mod identity;
 pub mod image;
+// Names that are only valid within a project.
 pub mod in_project;
 pub mod instance;
 pub mod invariant;
@@ -48,7 +50,7 @@ pub mod network;
 // Enforces `restricted.snapshots` for the commands that add snapshots.
 mod new_snapshots;
 pub mod pem;
-// Pools and networks that are created in two steps.
+// Pools and networks that are created in two steps: first defined for each member, then created in the whole cluster.
 pub mod pending;
 pub mod pool;
 // The traits through which services access the cluster.

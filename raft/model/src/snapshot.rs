@@ -5,8 +5,8 @@
 //!                    |                                      ^
 //!                    +--owner--> Failed ----user Delete-----+        copied with an instance: Receiving -> Ready
 //!
-//!  while the root file system is rebuilt: Ready -> Former -> gone with the old one, or Ready again if that fails
-//!  while it is refreshed, if its source does not have the snapshot: Ready -> Former -> Deleting, or Ready again
+//!  rebuild of the root disk:                      Ready -> Obsolete -> gone with the old disk (Ready on failure)
+//!  refresh from a source that lacks the snapshot: Ready -> Obsolete -> Deleting (Ready on failure)
 //! ```
 //! The user requests a change; the owner makes it, and reports it under its epoch. A record is created before the data
 //! on disk and deleted after it, so data on disk always has a record. On disk the snapshot is named by its id, so a
@@ -36,10 +36,10 @@ pub enum Stage {
     /// The user requested its deletion; not yet removed by the owner.
     #[serde(rename = "Doomed")]
     Deleting,
-    /// Arrives with the volume of a copy that is being made.
+    /// Belongs to a copy that is still being made, and arrives together with the volume's content.
     #[serde(rename = "Coming")]
     Receiving,
-    /// From feature level 9: obsolete; it is removed if the rebuild or refresh in progress succeeds.
+    /// Will be removed if the rebuild or refresh in progress succeeds. This stage exists from feature level 9.
     #[serde(rename = "Former")]
     Obsolete,
 }
@@ -111,7 +111,8 @@ impl ClusterState {
 
     pub(crate) fn snapshot_mut(&mut self, key: (VolumeId, SnapshotId)) -> Option<&mut AnySnapshot> {
         let (volume, id) = key;
-        // `get_mut` copies a part of a table even if it finds nothing, and readers compare tables by pointer first.
+        // Tables are copy-on-write, and `get_mut` copies a part of a table even if it finds nothing. Readers compare
+        // tables by pointer first, so a needless copy would slow their comparison down. `contains_key` avoids the copy.
         if self.volume_snapshots.contains_key(&(volume, id)) {
             self.volume_snapshots.get_mut(&(volume, id)).map(|snapshot| snapshot as _)
         } else {

@@ -1,7 +1,7 @@
 //! The monthly traffic limit of a project: `limits.traffic`.
 //!
 //! Members count the bytes that guests send, and the leader sums the counts. The state holds only the fact that a
-//! project has reached its limit; the action follows from that and from the project's keys.
+//! project has reached its limit (`traffic_excess`). The project's key `limits.traffic.action` says what happens then.
 
 use crate::device::Rates;
 use crate::keys::project::LIMITS_TRAFFIC_ACTION;

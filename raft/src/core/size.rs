@@ -77,8 +77,8 @@ impl Core {
             || self.snapshots.predates_feature_level()
     }
 
-    /// Purges entries beyond the limit in bytes. The consensus engine itself keeps a fixed number of entries, whatever
-    /// their size.
+    /// Purges the oldest entries that a snapshot covers, until at most `keep_bytes` remain. The consensus engine (the
+    /// Raft library) by itself keeps a fixed number of entries, whatever their size.
     async fn purge_to_byte_limit(&self) -> Result<(), BoxError> {
         let purged_index = self.log.last_purged().map_or(0, |id| id.index());
         let purge_index =
@@ -89,8 +89,8 @@ impl Core {
         Ok(())
     }
 
-    /// Checks whether a command may enter the log. Commands that free space may use part of the log's reserve, because
-    /// they are needed to recover from a full disk.
+    /// Checks whether a command may enter the log. The log holds some disk space in reserve. Commands that free disk
+    /// space may use part of this reserve, because they are needed to recover from a full disk.
     pub(crate) fn check_admission(&self, request: &Request) -> Result<(), Refusal> {
         let refusal = match self.log.check_space() {
             Ok(()) if self.log.bytes() <= self.log_limits.max_bytes => return Ok(()),

@@ -1,8 +1,8 @@
-//! The queue from the log to its writer.
+//! The queue of changes from the Raft log to the thread that writes them to disk (the writer).
 //!
-//! The committed index changes with every commit, which is not worth waking the writer for. It stays in the queue until
-//! the next operation, or until the writer's timer fires. It is never written before an earlier operation, so the log
-//! on disk has every entry that it marks as committed.
+//! The committed index changes with every commit, and is not worth a write of its own each time. The index therefore
+//! stays in the queue until the next operation, or until the writer's timer fires. The index is never written before an
+//! earlier operation, so the log on disk has every entry that the index marks as committed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -58,7 +58,7 @@ struct State {
     ops: VecDeque<Op>,
     /// The newest committed index, which is written after all of `ops`.
     committed: Option<LogId>,
-    /// The writer waits without a timer.
+    /// Whether the writer waits without a timer, and so must be woken for a new committed index.
     is_writer_asleep: bool,
     is_closed: bool,
 }

@@ -1,6 +1,6 @@
-//! The small files beside a disk: firmware variables, the TPM's state, templates. They are in a local directory, so
-//! that nothing is mounted on two members during a live migration, and are saved as an archive. All functions here do
-//! blocking I/O.
+//! The small files that accompany a VM's disk in a shared pool: firmware variables, the TPM's state, templates. They
+//! are kept in a local directory, so that no file system is mounted on two members during a live migration, and are
+//! saved to the shared pool as an archive. All functions here do blocking I/O.
 
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,7 +14,10 @@ use basalt_runtime::ignore_missing;
 use basalt_storage::disk::STATE_DIRECTORY;
 use basalt_storage::{filesystem, make_directory};
 
+/// Limit on the total size of the files.
 const MAX_BYTES: u64 = 16 << 20;
+/// Each entry counts with at least this size, that of a tar block, so that the number of entries is limited too.
+const MIN_ENTRY_BYTES: u64 = 512;
 /// A file may change again within this time without getting another timestamp.
 const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
 
@@ -37,7 +40,7 @@ fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
             if is_generated || !(metadata.is_dir() || metadata.is_file() || metadata.is_symlink()) {
                 continue;
             }
-            total_bytes += metadata.len().max(512);
+            total_bytes += metadata.len().max(MIN_ENTRY_BYTES);
             if total_bytes > MAX_BYTES {
                 let reason =
                     "the files beside a disk, such as saved memory, exceed the limit of 16 MiB on shared storage";
@@ -51,7 +54,8 @@ fn list_entries(directory: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
     Ok(entries)
 }
 
-/// Returns a number that changes with the files.
+/// Returns a hash of the files' names and metadata, which changes whenever a file does. A file that was modified very
+/// recently could change again without a new timestamp, so the current time is hashed for it.
 pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
     let mut hasher = DefaultHasher::new();
     let now = SystemTime::now();
@@ -67,7 +71,8 @@ pub(crate) fn digest(directory: &Path) -> io::Result<u64> {
 }
 
 pub(crate) fn pack(directory: &Path) -> io::Result<Vec<u8>> {
-    let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), 0)?);
+    let default_compression_level = 0;
+    let mut archive = tar::Builder::new(zstd::Encoder::new(Vec::new(), default_compression_level)?);
     for (path, metadata) in list_entries(directory)? {
         let mut header = tar::Header::new_gnu();
         let source = directory.join(&path);
@@ -102,8 +107,8 @@ pub(crate) fn unpack(bytes: &[u8], directory: &Path) -> io::Result<()> {
     archive.unpack(directory)
 }
 
-/// Like `unpack`, but durable, and returns the digest. Otherwise files damaged by a host crash would later be saved
-/// over the archive.
+/// Like `unpack`, but also syncs the files to disk, and returns their [`digest`]. Without the sync, a host crash could
+/// damage the files, and the damaged files would later be saved over the archive.
 pub(crate) fn unpack_durably(bytes: &[u8], directory: &Path) -> io::Result<u64> {
     unpack(bytes, directory)?;
     filesystem::sync(directory)?;

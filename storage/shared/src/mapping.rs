@@ -1,8 +1,8 @@
 //! An RBD image as a block device of this host's kernel.
 //!
 //! ```text
-//!   <directory>/image    a link whose text is the image's name, made before it is mapped
-//!               mapped   a link to the device whose client is recorded
+//!   <directory>/image    a symbolic link whose text is the image's name, created before the image is mapped
+//!               mapped   a symbolic link to the device, created after the image has been mapped successfully
 //! ```
 //! The kernel reuses device numbers, so a device belongs to the mapping only while it maps the recorded image.
 
@@ -17,8 +17,7 @@ const SYSFS_BUS: &str = "/sys/bus/rbd";
 const DEVICE_PREFIX: &str = "/dev/rbd";
 const BUSY_MESSAGES: [&str; 2] = ["Device or resource busy", "Operation now in progress"];
 
-/// The mapping that is recorded in the directory of an export, which presents an image of the shared storage on this
-/// host.
+/// The mapping of one RBD image to a block device. The field is the directory in which the mapping is recorded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mapping<'a>(pub(crate) &'a Path);
 
@@ -52,16 +51,18 @@ impl Mapping<'_> {
             && read_attribute("current_snap").trim_end() == "-"
     }
 
-    /// Returns the number of any device of the image.
+    /// Returns the number (`N` in `/dev/rbdN`) of a device that maps the recorded image.
     pub(crate) fn find_device_number(self) -> Option<String> {
         let devices = fs::read_dir(format!("{SYSFS_BUS}/devices")).into_iter().flatten().flatten();
         devices.filter_map(|device| device.file_name().into_string().ok()).find(|number| self.has_image(number))
     }
 
-    /// Removes all devices of the image. Returns `false` if one is being removed, or is in use and not `is_forced`.
+    /// Removes all devices of the image. Returns `false` if a device remains, because its removal is still in progress,
+    /// or because it is in use and `is_forced` is false.
     pub(crate) async fn unmap(self, runner: &dyn CommandRunner, is_forced: bool) -> Result<bool, ExecError> {
         while let Some(number) = self.find_device_number() {
-            // Unlike `rbd unmap`, this needs neither Ceph's configuration nor udev, which may have ended in a shutdown.
+            // Unlike `rbd unmap`, a write to sysfs needs neither Ceph's configuration nor udev, which may already have
+            // exited while the host shuts down.
             let single_major_file = format!("{SYSFS_BUS}/remove_single_major");
             let file = if fs::exists(&single_major_file) { single_major_file } else { format!("{SYSFS_BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };

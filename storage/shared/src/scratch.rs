@@ -1,6 +1,6 @@
-//! Scratch space: temporary exports (local devices), for images that are being built or viewed. An image here is the
-//! block image that holds a volume in the shared pool. Closing an export is asynchronous and cannot run in `Drop`, so
-//! dropped exports are closed by the next call of `sweep_scratch`.
+//! Scratch space: temporary exports for images that are being built or read. An image here is the block image that
+//! holds a volume in the shared pool, and an export presents such an image as a device on this host. Closing an export
+//! is asynchronous and cannot run in `Drop`, so dropped exports are closed by the next call of `sweep_scratch`.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use crate::{SharedPool, random_suffix};
 
 #[derive(Debug, Default)]
 pub(crate) struct ScratchRegistry {
-    /// Images that do not belong to a volume yet.
+    /// Images that do not belong to a volume yet. The garbage collection of unused images skips them.
     building_images: Mutex<BTreeSet<String>>,
     dropped: Mutex<Vec<DroppedScratch>>,
     sweep_lock: tokio::sync::Mutex<()>,
@@ -61,8 +61,9 @@ impl Scratch {
         self.images.push(image.to_owned());
     }
 
-    /// Hands the images over to their volume's garbage collection. Call this before a commit, which may refer to them
-    /// even if it fails.
+    /// Keeps the images from being removed with this value, and leaves them to their volume's garbage collection. Call
+    /// this before writing the volume's metadata that refers to the images, because even a write that reports an error
+    /// may have taken effect.
     pub(crate) fn disown_images(&mut self) {
         let images = std::mem::take(&mut self.images);
         self.pool.scratch.building_images.lock().retain(|image| !images.contains(image));

@@ -2,8 +2,11 @@
 //! only when the first limit is set. VM disks never get a limit, because overwritten data may be counted twice.
 //!
 //! A volume shares its size with the subvolumes that its guest has created in it: each is limited to the space that the
-//! others leave, and the limits are [adjusted](Limits::adjust) as usage changes. The total size is then stored as the
-//! volume's limit for exclusive bytes, which is never reached first.
+//! others leave, and the limits are [adjusted](Limits::adjust) as usage changes. The volume's total size is then stored
+//! as the top subvolume's limit for exclusive bytes. That limit only records the size: the limit for referenced bytes
+//! is always reached first.
+//!
+//! The module `call` wraps the Btrfs ioctls.
 
 use std::fs::File;
 use std::io;
@@ -32,7 +35,8 @@ pub(super) struct QgroupUsage {
 }
 
 impl FileSystem {
-    /// Returns the space of a subvolume and its nested subvolumes as of the last commit, or `None` without accounting.
+    /// Returns the space of a subvolume and its nested subvolumes as of the last Btrfs transaction commit, or `None`
+    /// if space accounting is off.
     pub(super) fn tree_usage(&self, top_id: u64) -> io::Result<Option<QgroupUsage>> {
         let Some(mut sum) = self.subvolume_usage(top_id)? else { return Ok(None) };
         for subvolume in self.list_nested(top_id)? {
@@ -59,7 +63,8 @@ impl FileSystem {
 
     fn limit(&self, id: u64) -> io::Result<Limit> {
         let item = self.quota_item(LIMIT_ITEM, id)?.unwrap_or_default();
-        // A `btrfs_qgroup_limit_item` has flags that say which limits are set, and then the limits.
+        // A `btrfs_qgroup_limit_item` begins with flags that say which limits are set: flag 1 for `max_rfer` at offset
+        // 8, and flag 2 for `max_excl` at offset 16.
         let flags = call::read_u64_at(&item, 0).unwrap_or(0);
         let read_limit = |flag: u64, offset| if flags & flag != 0 { call::read_u64_at(&item, offset) } else { None };
         Ok(Limit { referenced_bytes: read_limit(1, 8), exclusive_bytes: read_limit(2, 16) })
@@ -95,6 +100,7 @@ impl FileSystem {
     }
 
     fn quota_item(&self, kind: u32, id: u64) -> io::Result<Option<Vec<u8>>> {
+        // The key of a quota item has the object id 0, and the id of the quota group as its offset.
         match call::search_items(&self.directory, QUOTA_TREE, 0, kind, id..=id) {
             // The quota tree does not exist until accounting is enabled.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -132,6 +138,7 @@ impl Limits for Subvolumes {
 
     fn adjust(&self, volumes: &Path) -> io::Result<()> {
         let pool = self.open_file_system()?;
+        // The flags are at offset 16 of the `btrfs_qgroup_status_item`, whose id is 0.
         let Some(status) = pool.quota_item(STATUS_ITEM, 0)?.and_then(|item| call::read_u64_at(&item, 16)) else {
             return Ok(());
         };

@@ -27,8 +27,8 @@ pub use kind::{Attribute, Kind};
 
 const MAGIC: &[u8; 13] = b"btrfs-stream\0";
 const FRAME_MAGIC: &[u8; 13] = b"basalt-inner\0";
-/// The newest supported version, which the kernel writes only on request. It adds a command for holes, and its data
-/// attribute has no length field and extends to the end of the command.
+/// The newest supported version of the stream format, which the kernel writes only on request. Version 2 adds a command
+/// for holes in files, and its data attribute has no length field and extends to the end of the command.
 const MAX_VERSION: u32 = 2;
 /// Maximum length of a command, assuming the largest page size.
 const MAX_COMMAND_BYTES: usize = 256 << 10;
@@ -114,6 +114,7 @@ impl<R: Read> Stream<R> {
     /// Call after an end mark. Reads the frame and the first command of the next nested subvolume, if there is one.
     pub(super) fn read_nested_header(&mut self) -> io::Result<Option<(Frame, StreamHeader)>> {
         let mut magic = [0; FRAME_MAGIC.len()];
+        // The read-only flag (one byte), and the length of the path (two bytes).
         let mut header = [0; 3];
         if self.input.read(&mut magic[..1])? == 0 {
             return Ok(None);
@@ -142,6 +143,7 @@ impl<R: Read> Stream<R> {
         attributes.resize(length, 0);
         self.read_exact(&mut attributes)?;
         self.attributes = attributes;
+        // The checksum is computed with its own field set to zero.
         header[6..].fill(0);
         if checksum(checksum(0, &header), &self.attributes) != u32::from_le_bytes([crc0, crc1, crc2, crc3]) {
             return Err(malformed_error("is damaged"));
@@ -225,7 +227,7 @@ pub fn encode(kind: Kind, attributes: &[(Attribute, &[u8])]) -> Vec<u8> {
     [&header[..], &crc.to_le_bytes(), &body].concat()
 }
 
-/// Continues a checksum, which begins with 0: CRC-32C without its usual inversions.
+/// Adds `bytes` to the checksum `crc`, whose initial value is 0. The checksum is CRC-32C without its usual inversions.
 fn checksum(crc: u32, bytes: &[u8]) -> u32 {
     !crc32c::crc32c_append(!crc, bytes)
 }
@@ -242,7 +244,8 @@ mod tests {
 
     fn changes() -> Vec<u8> {
         let times: [(Attribute, &[u8]); 2] = [(Attribute::Path, b"a/b"), (Attribute::Modified, &[1; 12])];
-        stream(true, &[(Kind::Times, &times)])
+        let is_incremental = true;
+        stream(is_incremental, &[(Kind::Times, &times)])
     }
 
     #[test]

@@ -1,9 +1,11 @@
-//! POSIX ACLs as extended attributes: a version, then entries of tag, permissions and id.
+//! POSIX ACLs as extended attributes. The value is a version, followed by entries of 8 bytes: the tag (2 bytes), the
+//! permissions (2 bytes) and the user or group id (4 bytes), all little-endian.
 
 /// The attributes that hold an ACL.
 pub const XATTR_NAMES: [&str; 2] = ["system.posix_acl_access", "system.posix_acl_default"];
 
 const VERSION: [u8; 4] = [2, 0, 0, 0];
+// The tags of entries. `OWNER` is the owner of the file; `USER` and `GROUP` are named entries, which have an id.
 const OWNER: u16 = 0x01;
 const USER: u16 = 0x02;
 const OWNING_GROUP: u16 = 0x04;
@@ -80,8 +82,8 @@ pub fn from_pax_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     XATTR_NAMES.iter().any(|xattr_name| xattr_name.as_bytes() == name).then_some((name, acl))
 }
 
-/// Parses entries of the form `tag:qualifier:rights[:id]`. A name without an ID means nothing outside the system that
-/// wrote it, so its entry is left out.
+/// Parses entries of the form `tag:qualifier:rights[:id]`. A user or group name without a numeric id means nothing
+/// outside the system that wrote it, so such an entry is left out.
 fn parse(text: &str) -> Option<Vec<u8>> {
     let mut entries = Vec::new();
     let lines = text.lines().filter_map(|line| line.split('#').next());
@@ -102,7 +104,7 @@ fn parse(text: &str) -> Option<Vec<u8>> {
         entries
             .extend(id.map(|id| (tag, id, permission_bit('r', 4) | permission_bit('w', 2) | permission_bit('x', 1))));
     }
-    // The kernel accepts only this order.
+    // The kernel requires the entries to be sorted by tag, and then by id.
     entries.sort_unstable();
     let encode_entry = |(tag, id, rights): &(u16, u32, u16)| {
         [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat()
@@ -132,7 +134,7 @@ mod tests {
 
     #[test]
     fn nobody_gains_access_without_the_acl() {
-        for (named, group, mask, mode, left) in [
+        for (named, group, mask, mode, safe_mode) in [
             ((USER, 6), 0, 6, 0o660, 0o600),
             ((USER, 7), 5, 6, 0o4764, 0o4744),
             ((USER, 0), 4, 4, 0o644, 0o600),
@@ -141,12 +143,16 @@ mod tests {
             let entries = [named, (OWNING_GROUP, group), (MASK, mask)];
             let entries = entries.map(|(tag, rights)| [tag.to_le_bytes(), [rights, 0], [0; 2], [0; 2]].concat());
             let acl = [VERSION.to_vec(), entries.concat()].concat();
-            assert_eq!(XATTR_NAMES.map(|name| mode & safe_mode_mask(name.as_bytes(), &acl)), [left, mode], "{named:?}");
+            assert_eq!(
+                XATTR_NAMES.map(|name| mode & safe_mode_mask(name.as_bytes(), &acl)),
+                [safe_mode, mode],
+                "{named:?}"
+            );
         }
     }
 
     #[test]
-    fn only_named_entries_move() {
+    fn only_named_entries_are_remapped() {
         let owner = [1, 0, 6, 0, 255, 255, 255, 255];
         let user = [2, 0, 4, 0, 232, 3, 0, 0];
         let group = [8, 0, 4, 0, 1, 0, 0, 0];

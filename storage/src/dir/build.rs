@@ -2,8 +2,8 @@
 //! at a time: first the content of each snapshot, then the current content.
 //!
 //! ```text
-//! tmp/<n>/volume/             the present state; missing while it is that of a snapshot
-//!         snapshots/<id>/     the snapshots, as they will be
+//! tmp/<n>/volume/             the current state; missing while that state is stored only in a snapshot's directory
+//!         snapshots/<id>/     the snapshots, in the layout that they will have in the pool
 //! ```
 //!
 //! A volume is installed in two steps. First its snapshots are moved to a directory that no stamp refers to yet. Then
@@ -28,7 +28,7 @@ use crate::{Attached, Build, Error, Guid, NewVolume, Point, ROOTFS, disk, filesy
 /// How error messages refer to the content that a volume is made from.
 const ORIGIN_IN_ERRORS: &str = "the volume's origin";
 
-/// A volume that a caller builds.
+/// A volume under construction whose states the caller writes one at a time.
 #[derive(Debug)]
 pub(super) struct DirBuild {
     pub(super) store: DirStore,
@@ -173,11 +173,13 @@ impl Inner {
         self.sweep_snapshots(Some(new_volume.id))?;
         let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.sequence_number);
         let staged = StagedVolume { last_snapshot_number: number, existing_stamp: Some(stamp), ..self.stage()? };
-        // An idle volume is not in use yet, so the refresh may take its current content instead of copying it.
+        // `may_refresh_in_place` is set only for a volume that is not in use yet, so the refresh may move its current
+        // content to the staging directory instead of copying it.
         let is_in_place = new_volume.may_refresh_in_place && point == Point::Now;
         if layered {
             if !(is_in_place && self.move_out_as_raw(new_volume.id, &staged.volume_path())?) {
-                self.copy_layers(new_volume.id, point, &staged.volume_path(), false, &mut |_| {})?;
+                let keep_layers = false;
+                self.copy_layers(new_volume.id, point, &staged.volume_path(), keep_layers, &mut |_| {})?;
             }
             return Ok(staged);
         }
@@ -242,6 +244,7 @@ impl Inner {
         Ok(())
     }
 
+    /// Writes the stamp of a snapshot. The GUID is omitted if it is the one that follows from the snapshot's id.
     pub(super) fn stamp_snapshot(&self, directory: &Path, stamp: SnapshotStamp) -> Result<(), Error> {
         let guid = stamp.guid.filter(|guid| *guid != Guid::from(stamp.snapshot));
         let stamp = SnapshotStamp { guid, ..stamp };
@@ -259,7 +262,14 @@ impl Inner {
         if staged.is_layered {
             self.add_top_layer(&staged.volume_path(), new_volume.size, ORIGIN_IN_ERRORS)?;
         } else {
-            disk::check_and_resize(&staged.volume_path(), new_volume.content, new_volume.size, 0, ORIGIN_IN_ERRORS)?;
+            let min_size = 0;
+            disk::check_and_resize(
+                &staged.volume_path(),
+                new_volume.content,
+                new_volume.size,
+                min_size,
+                ORIGIN_IN_ERRORS,
+            )?;
         }
         let has_snapshots = std::fs::read_dir(staged.snapshots_path()).map_err(io_error)?.next().is_some();
         let stamp = match staged.existing_stamp {
@@ -269,7 +279,7 @@ impl Inner {
                     // The volume may have been deleted during the build.
                     self.require_volume(new_volume.id)?;
                 }
-                // `last_refresh_id` is an id in the name of the directory that receives the added snapshots.
+                // The snapshots that a refresh adds go into a new directory, whose name contains `last_refresh_id`.
                 VolumeStamp {
                     last_refresh_id: if has_snapshots { Some(Uuid::new_v4()) } else { stamp.last_refresh_id },
                     ..stamp
@@ -286,7 +296,8 @@ impl Inner {
             self.capabilities.tree_operations.sync_copies(&staged.directory.path)
         };
         sync_result.map_err(io_error)?;
-        // Set the limit last: only synced data is accounted, and the content may leave no space for another file.
+        // Set the size limit last: only synced data counts towards it, and the content may fill the volume so that the
+        // stamp could not be written under the limit.
         self.limit_new_volume(&staged.volume_path(), new_volume)?;
         let snapshots_name = stamp.refresh_directory_name().unwrap_or_else(|| stamp.snapshots_directory_name());
         self.commit(new_volume.id, cancellation, || {

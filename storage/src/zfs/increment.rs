@@ -1,8 +1,20 @@
-//! Finds the changed parts of one object in the output of `zfs send -i`.
+//! Finds the changed parts of one ZFS object, which holds a disk, in the output of `zfs send -i`.
 //!
 //! The stream consists of records of one size (`dmu_replay_record_t`) in the byte order of the host, some followed by
 //! data. An overlooked change would corrupt a backup, so any feature that a plain `zfs send` does not produce is an
 //! error.
+//!
+//! Every record begins with its type. The other fields that are read here have these byte offsets:
+//!
+//! ```text
+//! BEGIN          4 payload length, 8 magic, 16 header type and features, 36 flags, 40 snapshot GUID, 48 base GUID
+//! OBJECT         8 object, 28 payload length (before padding to 8 bytes), 40 snapshot GUID
+//! FREE_OBJECTS   8 first object, 16 number of objects, 24 snapshot GUID
+//! WRITE          8 object, 24 offset, 32 length, 40 snapshot GUID, 50 compression type
+//! FREE           8 object, 16 offset, 24 length, 32 snapshot GUID
+//! SPILL          8 object, 16 payload length, 24 snapshot GUID
+//! END            40 snapshot GUID
+//! ```
 
 use std::io;
 
@@ -14,8 +26,8 @@ const RECORD_BYTES: usize = 312;
 const MAGIC: u64 = 0x2_f5ba_cbac;
 /// The header type of a stream with a single snapshot (`DMU_SUBSTREAM`).
 const SINGLE_STREAM_VERSION: u64 = 1;
-/// Feature flags that only concern attributes: spill blocks and large dnodes. They are shifted past the two bits of the
-/// header type.
+/// Feature flags that only concern file attributes, and not content: spill blocks and large dnodes. They share a field
+/// with the header type, and are shifted past its two bits.
 const KNOWN_FEATURES: u64 = ((1 << 2) | (1 << 23)) << 2;
 /// Header flags that mark a stream as complete: it has records for all freed ranges, and marks spill blocks.
 const KNOWN_FLAGS: u32 = (1 << 2) | (1 << 3);
@@ -51,7 +63,7 @@ pub(super) struct Increment {
 }
 
 impl Increment {
-    /// Reads a stream to its end.
+    /// Reads a stream to its end, and returns the pieces (blocks of a fixed size) of the object that it changes.
     pub(super) async fn read(self, input: impl AsyncRead + Unpin) -> io::Result<ChangedPieces> {
         let mut input = BufReader::with_capacity(256 << 10, input);
         let mut record = Record([0; RECORD_BYTES]);
@@ -165,7 +177,7 @@ mod tests {
 
     #[tokio::test]
     async fn anything_unknown_is_refused() {
-        for (what, number, at, value) in [
+        for (what, record_index, byte_offset, value) in [
             ("magic", 0, 8, 1),
             ("header with data", 0, 4, 8),
             ("deduplication", 0, 16, 0x15),
@@ -180,7 +192,7 @@ mod tests {
             ("compression", 5, 50, 15),
         ] {
             let mut records = records();
-            records[number][at] = value;
+            records[record_index][byte_offset] = value;
             assert!(INCREMENT.read(records.concat().as_slice()).await.is_err(), "{what}");
         }
         let whole = records().concat();

@@ -23,10 +23,10 @@ pub(super) struct Stamps {
 }
 
 impl Stamps {
-    /// Returns all properties. The first two must be the id and the epoch, because datasets that only hold a volume's
-    /// snapshots get just those two.
+    /// Returns all properties. The first two must be the volume's id and epoch, because the caller sets only these two
+    /// on a dataset that holds nothing but snapshots of the volume.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
-        // The property `INSTANCE` holds the id of any volume, also of a storage volume.
+        // Root volumes and storage volumes both have their id in the property `INSTANCE`.
         let stamps: [argv::Property<'_>; 3] =
             [(INSTANCE, &self.volume), (EPOCH, &self.epoch), (OWNER, self.volume_kind)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));
@@ -47,20 +47,14 @@ impl ZfsStore {
 
     /// Properties of a new volume that is not complete yet.
     pub(super) fn new_stamps(&self, volume: &NewVolume) -> Stamps {
-        // A disk is limited by its own size.
+        // A block volume needs no quota, because its disk has a fixed size.
         let size = if volume.content == Content::Files { volume.size } else { None };
         let limits = Quotas::of_files(size, volume.size_accounting).limit_properties();
-        let owner = match volume.belongs_to {
+        let volume_kind = match volume.belongs_to {
             Owner::Instance(_) => "instance",
             Owner::Custom => CUSTOM,
         };
         let record_size = self.block_size(volume.content, volume.block_size).map(|size| size.to_string());
-        Stamps {
-            volume: volume.id.to_string(),
-            epoch: volume.epoch.to_string(),
-            volume_kind: owner,
-            limits,
-            record_size,
-        }
+        Stamps { volume: volume.id.to_string(), epoch: volume.epoch.to_string(), volume_kind, limits, record_size }
     }
 }

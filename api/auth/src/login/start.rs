@@ -1,5 +1,8 @@
-//! Starts a login with a link, or with a password and a second factor. A single command stores the login and consumes
-//! the link or code.
+//! Starts a login (a browser session) with a one-time link, or with a password and a second factor. A single command
+//! stores the login and consumes the link or the code of the second factor.
+//!
+//! Logins are stored in the replicated state, unless their link was requested on the unix socket while there was no
+//! quorum. Such a login is kept only in this member's memory (`LoginStore::Memory`).
 
 use basalt_model::access::identity::Local;
 use basalt_model::access::login::{CredentialsSwap, Login, LoginCommand, LoginId, Source};
@@ -110,9 +113,9 @@ async fn start_with_password(
     let view = call.confirmed_view().await?;
     // Failures with a link are counted separately, so that attempts to guess the user's password do not delay the
     // holder of the link.
-    let subject =
+    let failure_counter_name =
         pending_login.link_hash.as_ref().map_or_else(|| pending_login.identity.to_string(), ToString::to_string);
-    let attempt = local::begin_password_attempt(call, auth, &pending_login.identity, &subject)?;
+    let attempt = local::begin_password_attempt(call, auth, &pending_login.identity, &failure_counter_name)?;
     let stored_credentials = local::credentials(&view, &pending_login.identity);
     let (old_credentials, mut new_credentials) = if pending_login.link_hash.is_some() {
         let old_credentials = stored_credentials.ok_or_else(local::wrong_password_error)?.clone();
@@ -150,7 +153,8 @@ async fn start_with_password(
     Ok((LoginResult { recovery_codes, ..result }, cookie))
 }
 
-/// Stores the login. The same command replaces the user's `credentials`, if they have not changed meanwhile.
+/// Stores the login. The same command replaces the user's `credentials` (password hash and second factor), if they have
+/// not changed meanwhile.
 async fn store_login(
     call: &Call,
     auth: &Authenticator,
@@ -179,9 +183,10 @@ async fn store_login(
     let command =
         LoginCommand::Start { id, login: Box::new(login.clone()), link: pending_login.link_hash, credentials };
     auth.apply(call, pending_login.store, command).await?;
+    let is_current_login = true;
     let result = LoginResult {
         proof: format!("{}.{proof}", id.0),
-        login: Some(super::to_wire(&call.latest_view(), id, &login, true)),
+        login: Some(super::to_wire(&call.latest_view(), id, &login, is_current_login)),
         ..LoginResult::default()
     };
     let max_age = login.expires_at.secs().saturating_sub(now.secs());

@@ -1,5 +1,5 @@
-//! Tickets authenticate downloads, for which a browser cannot send the header that carries a login's second secret (its
-//! proof).
+//! Tickets authenticate downloads. A login (a browser session) has two secrets: a cookie, and a proof that is sent in a
+//! request header. A browser cannot add that header to a download, so a ticket in the URL replaces the proof.
 //!
 //! A ticket is a signature of one URL and an expiry, with the hash of the proof as its key. Nothing is stored, so any
 //! member can check a ticket, and a ticket becomes invalid when its login ends.
@@ -14,7 +14,6 @@ use ring::hmac;
 
 use crate::authenticator::Authenticator;
 
-/// Lifetime in seconds.
 const TICKET_LIFETIME_SECS: u64 = 60;
 const QUERY_PREFIX: &str = "ticket=";
 

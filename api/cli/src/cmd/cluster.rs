@@ -251,7 +251,8 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
         }
         Command::Restore { name, plan: true, output, .. } => plan::list(client.plan_restore(&name).await?, output),
         Command::Restore { name, saved_plan, output, .. } => {
-            let operation = client.start_member_action(&name, "restore", "", saved_plan.read().await?).await?;
+            let no_mode = "";
+            let operation = client.start_member_action(&name, "restore", no_mode, saved_plan.read().await?).await?;
             evacuation::wait_and_report(
                 context,
                 &operation,
@@ -263,21 +264,21 @@ async fn run_member_command(context: &Context, command: Command) -> Result<()> {
         }
         Command::Rename { name, new_name } => Ok(client.rename_member(&name, &new_name).await?),
         Command::Edit { name } => {
-            let tagged_member = client.member(&name).await?;
+            let member_with_etag = client.member(&name).await?;
             let request = crate::edit::edit(
-                &writable_fields(tagged_member.value.clone()),
-                &tagged_member.value,
+                &writable_fields(member_with_etag.value.clone()),
+                &member_with_etag.value,
                 context.editor.as_deref(),
             )?;
-            Ok(client.replace_member(&name, &request, tagged_member.etag.as_deref()).await?)
+            Ok(client.replace_member(&name, &request, member_with_etag.etag.as_deref()).await?)
         }
         Command::Get { name, key } => {
             let member = client.member(&name).await?.value;
             key.print(&member, &member.config)
         }
         Command::Set { name, pairs } => {
-            // With `--property`, this sets properties of the member instead of configuration keys, and nothing is left
-            // to do.
+            // With `--property`, `keys_or_set_properties` sets the member's properties itself and returns `None`.
+            // Otherwise it returns the configuration keys to set.
             let Some(keys) = pairs.keys_or_set_properties(&client, member_path(&name)).await? else { return Ok(()) };
             modify_member(context, &name, |member| member.config.extend(keys)).await
         }
@@ -353,6 +354,8 @@ async fn list(context: &Context, output: Output) -> Result<()> {
     })
 }
 
+/// With `is_plan_only`, only lists the planned moves. `saved_plan` may name a list of moves that the user has
+/// confirmed; the server moves nothing if that list is out of date.
 async fn rebalance(
     context: &Context,
     is_plan_only: bool,
@@ -394,16 +397,15 @@ fn member_path(member: &str) -> Path {
 async fn modify_member<T>(context: &Context, name: &str, change: impl Clone + FnOnce(&mut Member) -> T) -> Result<T> {
     let client = context.client()?;
     retry_on_conflict(async || {
-        let tagged_member = client.member(name).await?;
-        let mut member = tagged_member.value;
+        let member_with_etag = client.member(name).await?;
+        let mut member = member_with_etag.value;
         let result = change.clone()(&mut member);
-        client.replace_member(name, &writable_fields(member), tagged_member.etag.as_deref()).await?;
+        client.replace_member(name, &writable_fields(member), member_with_etag.etag.as_deref()).await?;
         Ok(result)
     })
     .await
 }
 
-/// The writable fields of a member.
 fn writable_fields(member: Member) -> MemberPut {
     MemberPut {
         roles: Some(member.roles),

@@ -4,13 +4,16 @@
 //!
 //! ```text
 //!  missing or unchanged                        nothing to do
-//!  from another instance (copy --refresh)      ignored, with that instance's shared disks and (same cluster) addresses
+//!  from another instance (copy --refresh)      ignored
 //!  changed by Basalt since the client read it  ignored
 //!  changed by the client                       refused
 //! ```
+//! If the configuration comes from another instance, that instance's writable disks are ignored too, and so are its
+//! fixed addresses if it is in this cluster.
+//!
 //! The ETag distinguishes the last two cases: its second part is a hash of the volatile keys. Without `If-Match`, the
-//! values may be of any age. The operation warns about every ignored value. The keys in a `PATCH` count as deliberate
-//! changes, unless the `PATCH` contains the whole configuration.
+//! client may have read the values at any time, so changed values are ignored. The operation warns about every ignored
+//! value. The keys in a `PATCH` count as deliberate changes, unless the `PATCH` contains the whole configuration.
 //!
 //! Starting an instance removes `volatile.apply_template`, so that key is also ignored if the client's ETag is
 //! outdated. A client with the current ETag removes the key by omitting it.
@@ -85,6 +88,7 @@ pub(crate) fn strip_volatile_keys(
     let ignored_keys = spec::changed_volatile_keys(current_config, requested_config, may_set);
     requested_config.retain(|key, _| keys::is_editable(key) && !ignored_keys.contains(key));
     if is_current_config {
+        // If the client omitted the key, the empty value requests its removal.
         requested_config.entry(APPLY_TEMPLATE_KEY.to_owned()).or_default();
     }
     let device_warnings =
@@ -95,8 +99,8 @@ pub(crate) fn strip_volatile_keys(
     Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
-/// Keeps the addresses and the disks of `copy` in `devices`, which a client has read from the copy's source. `source`
-/// is `None` if the source is on another server. Returns warnings.
+/// Edits `devices`, which a client has read from the source of `copy`, so that the copy keeps its own addresses and
+/// disks instead of getting those of the source. `source` is `None` if it is on another server. Returns warnings.
 fn keep_own_devices(
     view: &StateView,
     source: Option<&Instance>,
@@ -108,7 +112,8 @@ fn keep_own_devices(
         .map(|source| address::remove_source_addresses(&mut spec.devices, &source.spec.devices, &copy.spec.devices));
     let mut warnings = address_warnings.unwrap_or_default();
     let location = if source.is_some() { SourceLocation::ThisCluster } else { SourceLocation::OtherServer };
-    warnings.extend(keep_own_disks(view, copy, &mut spec, location, |_| false));
+    let is_requested_by_user = |_device_name: &str| false;
+    warnings.extend(keep_own_disks(view, copy, &mut spec, location, is_requested_by_user));
     *devices = spec.devices;
     warnings
 }
@@ -157,9 +162,9 @@ fn has_read_current_keys(call: &Call, instance: &Instance) -> Option<bool> {
     Some(client_etag == compute_etag(instance))
 }
 
-/// Returns the other instance that a configuration was read from: after `copy --refresh`, the LXD and Incus clients
-/// send that of the source. Both instances can have the same UUID, because earlier releases gave a copy the UUID of its
-/// source when a copied snapshot was restored.
+/// Returns the other instance that a configuration was read from, identified by its UUID: after `copy --refresh`, the
+/// LXD and Incus clients send the configuration of the source. Both instances can have the same UUID, because earlier
+/// releases gave a copy the UUID of its source when a copied snapshot was restored.
 fn find_source_instance<'a>(
     state: &'a ClusterState,
     instance: &Instance,
@@ -170,8 +175,8 @@ fn find_source_instance<'a>(
     state.instances.values().find(|other| other.id != instance.id && other.spec.config.get(UUID) == Some(uuid))
 }
 
-/// Returns the checksum of what a client has read from the source of a refresh, without the parts that the stock clients
-/// replace before they send it again.
+/// Returns the checksum of the configuration and devices of the source of a refresh. It omits the next id map and the
+/// root disk, which the LXD and Incus clients replace before they send the source's configuration for the copy.
 pub(crate) fn refresh_checksum(config: &Map, devices: &Devices) -> String {
     let config: Vec<_> = config.iter().filter(|(key, _)| *key != volume::VOLATILE_IDMAP_NEXT.name()).collect();
     let devices: Vec<_> = devices.iter().filter(|(_, properties)| disk::PATH.text(properties) != Some("/")).collect();

@@ -43,7 +43,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let (copy, snapshots) = plan_copy(source.id, source_snapshot, snapshots);
     let is_resized = volume.size() != source.size();
     let description = if body.description.is_empty() { source.description } else { body.description };
-    // If the request names no target member, the copy is on the same member as its source.
+    // If the request names no member with `?target=`, the copy is on the same member as its source.
     let owner = if call.target().is_some() { volume.owner } else { source.owner };
     let volume = CustomVolume { origin: Origin::Copy(Box::new(copy)), description, owner, ..volume };
     if is_resized {
@@ -63,13 +63,14 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     outcome::with_warnings(operation, warning)
 }
 
-/// Returns the parameters of the operation. LXD and Incus name no resources here.
+/// Returns the parameters of the operation. As in LXD and Incus, its list of affected resources is empty.
 fn copy_operation_spec(call: &Call) -> OperationSpec {
     let description = "Copying storage volume";
     OperationSpec { description, project: call.project().ok(), ..OperationSpec::default() }
 }
 
-/// Returns the volume to copy, as it was when the snapshot was taken if one is named.
+/// Returns the volume to copy. If the request names a snapshot, also returns the snapshot's id, and the volume has the
+/// configuration that the snapshot saved.
 fn find_source(call: &Call, pool: &Pool, request_source: &Source) -> Result<(CustomVolume, Option<SnapshotId>), Error> {
     let pool =
         if request_source.pool.is_empty() { pool.name.clone() } else { call.find_pool(&request_source.pool)?.name };
@@ -109,8 +110,8 @@ pub(crate) fn copied_snapshots(
     state.snapshots_of_volume(source.id).filter(|snapshot| snapshot.is_ready()).map(copy_snapshot).collect()
 }
 
-/// Returns the description of the copy for its owner, and the records of the copied snapshots. `snapshots` pairs each
-/// record with the id that the snapshot has in the source.
+/// Returns the `CopyOf` that tells the new volume's owner what to copy, and the records of the copied snapshots.
+/// `snapshots` pairs each record with the id that the snapshot has in the source.
 pub(crate) fn plan_copy(
     source: VolumeId,
     source_snapshot: Option<SnapshotId>,
@@ -123,8 +124,8 @@ pub(crate) fn plan_copy(
     )
 }
 
-/// Gives `target` the content of its source, and the same snapshots if snapshots are copied at all. It keeps its
-/// configuration, except for a size that is too small.
+/// Gives the existing copy `target` the content of its source, and the same snapshots if the request includes
+/// snapshots. The copy keeps its configuration, except for a size that is too small for the source.
 async fn refresh(
     call: Call,
     target: CustomVolume,

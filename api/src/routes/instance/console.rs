@@ -1,4 +1,6 @@
 //! Instance consoles: the text console with its log, and the screen of VMs. Sessions run on the instance's owner.
+//!
+//! `Access::Projects` opens a route to all trusted clients, including restricted ones, within their projects.
 
 use std::path::PathBuf;
 
@@ -108,9 +110,10 @@ fn start_text_session(
 ) -> Operation {
     let api = call.api.clone();
     let id = instance.id;
-    // This ends the session if the caller loses its rights.
+    // `caller_rights.run_stream` cancels `session_ended` if the caller loses its access rights during the session.
     let caller_rights = call.rights_lease();
     call.start_operation(console_operation(call, instance), |handle| {
+        // Each call returns a secret, and a receiver for the websocket that the client attaches with that secret.
         let (data_secret, data_socket) = handle.expect_socket();
         let (control_secret, control_socket) = handle.expect_socket();
         handle.set_private_metadata("fds", json!({"0": data_secret, "control": control_secret}));

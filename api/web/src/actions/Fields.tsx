@@ -32,6 +32,7 @@ interface FieldsProps<I> {
 export function Fields<I extends Input>({ input, onChange, error, focus = true, ...props }: FieldsProps<I>) {
   const { can } = useAccess();
   const fields = withoutFalsy(props.fields).filter(({ need }) => !need || can(need));
+  // The names by which a server error can refer to a field: its `key` or name, and for a map also the keys in the map.
   const errorKeysOf = ({ name, key }: Field) => [key ?? name, ...(isMap(input[name]) ? Object.keys(input[name]) : [])];
   const failedKey = fieldOf(error, fields.flatMap(errorKeysOf));
   return (
@@ -45,6 +46,7 @@ export function Fields<I extends Input>({ input, onChange, error, focus = true, 
             error: failedKey && errorKeysOf(field).includes(failedKey) ? messageOf(error) : undefined,
             onChange: (value: Value) => onChange({ ...input, [field.name]: value }),
           };
+          // `optionsNeed` is the permission for reading the options. Without it, the field is a plain text field.
           const options = field.optionsNeed && !can(field.optionsNeed) ? undefined : field.options;
           return (
             <div key={field.name} className={field.half ? "half" : undefined}>
@@ -79,6 +81,10 @@ function ControlWithApiOptions({ source, ...props }: ControlProps & { source: Op
   return <Control {...props} options={data ? source.options(data) : []} error={props.error ?? error?.message} />;
 }
 
+/**
+ * Renders the control that fits the type of the value. `field.entity` selects the list of valid keys for a map,
+ * `field.free` allows any text besides the options, and `field.mono` selects a monospaced font.
+ */
 function Control({
   field,
   autoFocus,

@@ -27,7 +27,7 @@ pub(super) struct VmRecord {
     /// The VM's state directory, on its volume.
     #[serde(rename = "state")]
     pub(super) state_directory: PathBuf,
-    /// Whether the guest agent's metrics are not requested.
+    /// If true, the driver does not ask the guest agent for metrics.
     #[serde(rename = "ignores_agent")]
     pub(super) skips_agent_metrics: bool,
     /// Whether the VM resumes from a migration or from saved memory, but has not run here yet. Its interfaces may be
@@ -39,7 +39,7 @@ pub(super) struct VmRecord {
 /// The paths and services of the host that the driver shares with its tasks.
 #[derive(Debug)]
 pub(super) struct Host {
-    /// `STATE/micro`.
+    /// The subdirectory `micro` of the state directory of `basaltd`. It holds the runtime directory of each microVM.
     pub(super) engine_directory: PathBuf,
     pub(super) cgroup_prefix: String,
     pub(super) runner: Arc<dyn CommandRunner>,
@@ -84,20 +84,20 @@ impl Host {
             .map_err(step_error(id, "write the VM's record"))
     }
 
-    /// A socket of the guest's vsock(7).
+    /// Returns the path of the unix socket `name`, one of those that carry the guest's vsock(7) connections.
     pub(super) fn vsock_path(&self, id: InstanceId, name: &str) -> PathBuf {
         self.directory(id).file(VSOCK_DIRECTORY).join(name)
     }
 
-    /// Client of a guest's agent, which may not be running.
+    /// Returns a client for the VM's guest agent, without checking that the guest agent is running.
     pub(super) fn guest_agent(&self, id: InstanceId) -> Result<Agent, Error> {
         let keys = Keys::load_for_driver(id, &self.read_record(id)?.state_directory)?;
         Agent::new(id, Transport::VmmSocket(self.vsock_path(id, VSOCK_SOCKET)), &keys)
             .map_err(|error| error.into_driver_error(id))
     }
 
-    /// Removes the control groups of a guest, and kills the processes that remain in them. Its taps disappear when its
-    /// monitor exits.
+    /// Removes the control groups of a guest, and kills the processes that remain in them. The guest's TAP interfaces
+    /// need no cleanup, because they disappear when its monitor exits.
     pub(super) async fn remove_cgroups(&self, id: InstanceId) -> Result<(), Error> {
         let cgroup = self.cgroup(id);
         if cgroup.exists() { cgroup.remove().await.map_err(step_error(id, "remove the cgroups")) } else { Ok(()) }

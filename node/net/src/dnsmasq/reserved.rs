@@ -1,5 +1,6 @@
 //! IPv4 addresses that this host reserves for confined guests (those of restricted projects), on bridges whose DHCP
-//! server chooses addresses by itself. The source address filter needs the address before the guest asks for it.
+//! server chooses addresses by itself. The firewall filters the source address of such a guest, so the address must be
+//! known before the guest requests a DHCP lease. A client is a guest's interface, identified by its MAC address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,7 +16,7 @@ const RESERVED_FILE: &str = "reserved";
 pub struct AddressPool {
     /// The subnet, with the bridge's own address as its host part.
     pub subnet: ipnet::Ipv4Net,
-    /// First and last address of each range from which one is chosen.
+    /// First and last address of each range from which addresses are chosen.
     pub ranges: Vec<(Ipv4Addr, Ipv4Addr)>,
     /// The addresses of routers, and the fixed ones of other guests.
     pub taken: BTreeSet<Ipv4Addr>,
@@ -24,7 +25,8 @@ pub struct AddressPool {
 /// The reserved addresses of a bridge.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reservations {
-    /// A client is missing if its address is in use, or if none is free.
+    /// The address of each client. A client has no entry if the address that it requested is in use, or if no address
+    /// is free.
     pub addresses: BTreeMap<HwAddr, Ipv4Addr>,
     /// Whether `addresses` differs from the reservations that were stored before.
     pub have_changed: bool,
@@ -55,7 +57,7 @@ pub(crate) fn update(
     Ok(Reservations { have_changed: addresses != old_reservations, addresses })
 }
 
-/// Chooses an address for each client. `holders` maps the currently leased addresses to their clients.
+/// Chooses an address for each client. `holders` maps the addresses with a DHCP lease to their clients.
 fn choose_addresses(
     pool: &AddressPool,
     clients: &BTreeMap<HwAddr, Option<Ipv4Addr>>,
@@ -63,7 +65,7 @@ fn choose_addresses(
     mut holders: BTreeMap<Ipv4Addr, HwAddr>,
 ) -> BTreeMap<HwAddr, Ipv4Addr> {
     let leased_addresses: BTreeMap<HwAddr, Ipv4Addr> = holders.iter().map(|(address, mac)| (*mac, *address)).collect();
-    // Existing reservations come first: a tenant must not take an address from another by requesting it.
+    // Existing reservations come first: a tenant must not take another tenant's address by requesting it.
     for (mac, address) in old_reservations.iter().filter(|(mac, _)| clients.contains_key(*mac)) {
         holders.entry(*address).or_insert(*mac);
     }

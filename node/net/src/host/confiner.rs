@@ -7,7 +7,8 @@
 //!        --> one dnsmasq per group    knows only the names that the group may resolve (see `Resolvers`)
 //!        --> state_dir/.tenants/      a record of each interface, and the files of those dnsmasq processes
 //! ```
-//! Tables and processes outlive the agent. Rules match the name of an interface, so they hold from its first packet on.
+//! The nftables tables and the dnsmasq processes outlive the agent. Rules match an interface by name, so they can be
+//! loaded before the interface exists, and apply to its first packet.
 
 // Adds elements to nftables sets in one netlink transaction.
 mod batch;
@@ -47,14 +48,16 @@ pub struct Confiner {
     host: Arc<Host>,
     state_directory: StateDirectory,
     tables: Tables,
+    /// The tables `basalt__guard`.
     fail_closed_guard: Guard,
     /// Whether the files that the previous run of the agent left have been read.
     has_read_saved_state: bool,
     groups: Groups,
+    /// The ports on which the groups' dnsmasq processes answer DNS queries.
     resolver_ports: ResolverPorts,
-    /// The endpoints of the cluster, and the subnets that were last found for them and for this host.
+    /// The endpoints of the cluster (the `HOST:PORT` of its listeners), and the result of `host_subnets` for them.
     host_subnet_cache: Option<(BTreeSet<String>, Vec<IpNet>)>,
-    /// The interface indexes of the bridges that pass their packets to the inet table.
+    /// The interface indexes of the bridges that pass their packets to the nftables table of the `inet` family.
     filtering_bridges: BTreeSet<u32>,
 }
 
@@ -66,7 +69,7 @@ pub struct UnsavedTables {
 }
 
 impl UnsavedTables {
-    /// Saves the tables for [`Host::restore_tables`]. The time grows with the number of guests, so the start of a guest
+    /// Saves the tables for [`Host::restore_tables`]. Saving takes longer with every guest, so the start of a guest
     /// must not wait for it.
     pub async fn save(self) -> Result<(), Error> {
         let UnsavedTables { state_directory: state, element_sets } = self;
@@ -120,10 +123,10 @@ impl Confiner {
     }
 
     /// Enforces the policy. `scope` says whether the host is inspected, or assumed to be as the last call left it. A
-    /// bridge that does not exist yet passes no IP packet of a confined guest until the next call.
+    /// bridge that is created after this call passes no IP packet of a confined guest until the next call.
     ///
     /// # Errors
-    /// The rules cannot be loaded, or the kernel cannot apply them: no confined guest may start.
+    /// The rules cannot be loaded, or the kernel cannot apply them. No confined guest may start after such an error.
     pub async fn enforce(&mut self, policy: &Policy, scope: CheckScope) -> Result<(), Error> {
         let host_subnets = self.host_subnets(policy, scope).await?;
         if !self.has_read_saved_state {
@@ -136,10 +139,10 @@ impl Confiner {
         let groups = &mut self.groups;
         groups.update(policy, &self.resolver_ports);
         // An interface that has left the policy keeps its rules while it is on a bridge: its device may not be
-        // unplugged yet, or its instance may be missing from a restored state.
-        let mut former_ports = groups.former_ports();
-        former_ports.retain(|name| !policy.unconfined_interfaces.contains(name));
-        groups.retain_former_ports(&filter_attached(&self.host, former_ports).await?);
+        // unplugged yet, or its instance may be missing from a cluster state that was restored from a backup.
+        let mut former_interfaces = groups.former_ports();
+        former_interfaces.retain(|name| !policy.unconfined_interfaces.contains(name));
+        groups.retain_former_ports(&filter_attached(&self.host, former_interfaces).await?);
         let mut element_sets = groups.element_sets();
         if !policy.bridges.is_empty() || !element_sets.is_empty() {
             element_sets.push(Arc::new(elements::cluster_elements(policy, &host_subnets)));
@@ -173,7 +176,7 @@ impl Confiner {
         have_changed
     }
 
-    /// Undoes what other programs have changed in the tables. The time grows with the number of guests.
+    /// Undoes what other programs have changed in the tables. A repair takes longer with every guest.
     pub async fn repair(&mut self, change: ForeignChange) -> Result<(), Error> {
         self.tables.repair(&*self.host.runner, change).await
     }
@@ -188,9 +191,9 @@ impl Confiner {
         self.tables.record_failed_save();
     }
 
-    /// Gives each client one IPv4 address of a bridge whose DHCP server would otherwise choose, so that the address can
-    /// be filtered. A client may ask for an address. The DHCP server uses the reservations after the next
-    /// [`Host::ensure_leases`].
+    /// Reserves an IPv4 address for each DHCP client, on a bridge whose DHCP server would otherwise choose addresses by
+    /// itself, so that the firewall can filter by that address. `clients` maps each MAC address to the address that it
+    /// requests, if any. The DHCP server uses the reservations after the next [`Host::ensure_leases`].
     pub async fn reserve_addresses(
         &self,
         bridge: &IfName,

@@ -26,7 +26,7 @@ impl Change for AclCommand {
                 }
                 state.acls.remove(name);
                 state.acls.insert(new_key, Acl { name: to.clone(), generation: acl.generation.next(), ..acl });
-                // Updates the name in saved configurations.
+                // No current configuration uses the ACL, but saved ones, such as those of snapshots, may name it.
                 super::renamed::update_acl_references(state, name, to);
                 Ok(())
             }
@@ -41,6 +41,7 @@ impl Change for AclCommand {
         }
     }
 
+    /// Network ACLs exist from feature level 2.
     fn feature_level(&self) -> u32 {
         2
     }
@@ -71,6 +72,8 @@ impl Change for AclCommand {
     }
 }
 
+/// Creates or replaces an ACL. `expect` says whether the ACL must be absent or present, and optionally in which
+/// generation. A new ACL gets the next serial number, which names it in the OVN northbound database.
 fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
     let id = acl.id();
     let old_acl = state.acls.get(&id);
@@ -78,8 +81,8 @@ fn put(state: &mut ClusterState, acl: &Acl, expect: Expect) -> Outcome {
         (Expect::Absent, Some(_)) => return Err(already_exists("network ACL", &acl.name)),
         (Expect::Present(_), None) => return Err(not_found("network ACL", &acl.name)),
         (Expect::Absent, None) => (state.last_acl_number + 1, Generation(1)),
-        (Expect::Present(expect), Some(old_acl)) => {
-            check_generation("network ACL", expect, old_acl.generation)?;
+        (Expect::Present(expected_generation), Some(old_acl)) => {
+            check_generation("network ACL", expected_generation, old_acl.generation)?;
             (old_acl.ovn_number, old_acl.generation.next())
         }
     };
@@ -216,7 +219,7 @@ mod tests {
         put(&mut state, &once, Expect::Absent).unwrap();
         assert!(put(&mut state, &twice, present).is_err());
 
-        // Members of an earlier release accept it. What they have stored can still be edited.
+        // Members of an earlier release accept a duplicate rule. An ACL that they stored can still be edited.
         state.feature_level = 2;
         put(&mut state, &twice, present).unwrap();
         state.feature_level = LEVEL_9;

@@ -46,7 +46,8 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
                 Reference::Network(network) if !state.has_referenced_object(project, reference) => {
                     return Err(not_found("network", network));
                 }
-                // The check of the interface below reports missing access control lists, because it names the key.
+                // A missing access control list is left to the check of the interface below, whose error names the
+                // configuration key.
                 Reference::Pool(_)
                 | Reference::Volume(..)
                 | Reference::Network(_)
@@ -72,7 +73,8 @@ pub(super) fn check_devices(state: &ClusterState, project: &ProjectName, devices
     Ok(())
 }
 
-/// Checks that `spec` keeps the kind and the origin of the instance, which an update cannot change.
+/// Checks that `spec` keeps the kind of the instance and its origin (the initial content of its root disk, such as an
+/// image). An update can change neither.
 pub(super) fn check_same_kind_and_origin(instance: &Instance, spec: &Spec) -> Outcome {
     if instance.spec.kind == spec.kind && instance.spec.origin == spec.origin {
         Ok(())
@@ -81,8 +83,8 @@ pub(super) fn check_same_kind_and_origin(instance: &Instance, spec: &Spec) -> Ou
     }
 }
 
-/// Returns `spec` with the volatile keys that the owner has set since the user read the instance: users cannot drop
-/// those.
+/// Returns `spec` with the volatile keys of `old_spec` that it lacks. The owner may have set them after the user read
+/// the instance, so an update does not remove volatile keys.
 pub(super) fn with_volatile_keys(old_spec: &Spec, spec: &Spec) -> Spec {
     let mut spec = spec.clone();
     for (key, value) in old_spec.config.iter().filter(|(key, _)| keys::instance::VOLATILE.wildcard_part(key).is_some())
@@ -114,8 +116,8 @@ pub(super) fn remove_stale_interface_keys(
     }
 }
 
-/// Whether an update leaves the devices and their addresses unchanged, so that their checks can be skipped. That is
-/// true of most updates, and saves time on every member.
+/// Whether an update leaves the devices and their addresses unchanged, so that their checks can be skipped. Most
+/// updates change neither, and skipping the checks saves time on every member.
 fn has_same_devices(state: &ClusterState, old_spec: &Spec, new_spec: &Spec) -> bool {
     // Members of earlier releases check every update, and all members must reach the same result.
     state.feature_level >= LEVEL_9
@@ -149,7 +151,8 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
     instance.spec = new_spec;
     instance.generation = instance.generation.next();
     drop(instance);
-    // The evacuation mark is the key `volatile.evacuate.origin`, which an update must not change.
+    // The evacuation mark is the key `volatile.evacuate.origin`. Users must not change it, so it is set again from the
+    // instance's record.
     evacuation_mark::update_evacuation_mark(state, old_instance.id)
 }
 
@@ -167,7 +170,8 @@ pub(super) fn check_device_invariants(
         match device::parse(device_config) {
             Ok(device) => {
                 root_disk_count += usize::from(device.root().is_some());
-                // Volumes are lost with a member that is removed by force, and recovered with its pools.
+                // A missing volume is no violation: volumes disappear from the state when their member is removed by
+                // force, and can later be recovered from that member's pools.
                 let references = device.references().into_iter().filter(|r| !matches!(r, Reference::Volume(..)));
                 let missing_references =
                     references.filter(|reference| !state.has_referenced_object(project, *reference));
@@ -185,7 +189,7 @@ pub(super) fn check_device_invariants(
 /// Updates interfaces after a change to their logical network. Addresses that still fit are kept.
 ///
 /// # Errors
-/// Refuses the change if it invalidates an address that a user fixed.
+/// Refuses the change if it invalidates a static address that a user has configured.
 pub(super) fn update_addresses_on_network(state: &mut ClusterState, network: &Network) -> Outcome {
     let is_on_network =
         |i: &&Instance| port::logical_ports_of(state, i).iter().any(|p| p.network.is_same_network(network));
@@ -203,7 +207,7 @@ mod tests {
     use crate::testing::{self, map};
 
     #[test]
-    fn what_was_drawn_for_an_interface_goes_with_it() {
+    fn generated_keys_are_removed_with_their_interface() {
         let mut before = testing::instance("c1");
         for device in ["eth0", "eth1", "eth2"] {
             before.spec.devices.insert(device.into(), map(&[("type", "nic"), ("nictype", "p2p")]));

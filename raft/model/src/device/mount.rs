@@ -9,7 +9,8 @@ use super::{Properties, key_error};
 /// Options for mounting a host directory or file in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MountOptions {
-    /// Mount propagation, as in mount(8). With `None`, later mounts of the host below the source appear in the guest.
+    /// Mount propagation, as in mount(8). With `None`, file systems that the host later mounts below the source
+    /// directory appear in the guest.
     pub propagation: Option<&'static str>,
     /// Whether the mount is not recursive, so that the guest does not see file systems mounted below the source.
     pub is_non_recursive: bool,
@@ -20,7 +21,7 @@ pub struct MountOptions {
 }
 
 impl MountOptions {
-    /// Reads the options of a disk. Only disks with a mount path other than `/` may have any.
+    /// Reads the options of a disk. Only disks with a mount path other than `/` may set options.
     pub(super) fn parse(device_config: &Properties) -> Result<Self, InvalidKey> {
         let options = MountOptions {
             propagation: PROPAGATION.checked_value(device_config)?,

@@ -22,7 +22,8 @@ pub struct VolumeDisk {
     pub options: MountOptions,
 }
 
-/// Parses a disk that is not the root disk and lies in `pool`.
+/// Parses a disk device that has the storage pool `pool` and is not the root disk. `path` is its mount path in the
+/// guest.
 pub(super) fn parse(
     device_config: &Properties,
     pool: PoolName,
@@ -66,6 +67,7 @@ fn split_source(source: &str) -> (&str, &str) {
 /// Whether a device refers to this volume, or to a path in it. Much cheaper than parsing the device.
 pub fn is_volume(device_config: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
     let has_name = |source: &str| split_source(source).0 == volume.as_str();
+    // The key `TYPE` of disks accepts only the value `disk`, so it reads as `None` for any other device.
     POOL.text(device_config) == Some(pool.as_str())
         && SOURCE.text(device_config).is_some_and(has_name)
         && TYPE.of(device_config).is_some()

@@ -1,14 +1,18 @@
-//! Keys of members.
+//! Configuration keys of members.
+//!
+//! `table!` begins with the table's name, title and introduction. Each entry then has the constant and its type, the
+//! key's name, the format of its value, its default and its description. `live` marks a key whose changes take effect
+//! without a restart, and `since` gives the feature level that introduced a key. A `Family` is all keys of a pattern.
 
 use super::check::{LISTEN, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};
 use crate::level::{LEVEL_9, LEVEL_10};
 
-/// Port for network zones if `core.dns_address` names none.
+/// Port of the DNS server for network zones, if `core.dns_address` has no port.
 pub const DNS_PORT: u16 = 53;
-/// Port for metrics if `core.metrics_address` names none, as in LXD and Incus.
+/// Port for metrics if `core.metrics_address` has no port, as in LXD and Incus.
 pub const METRICS_PORT: u16 = 9100;
-/// Port for browsers if `core.web_address` names none.
+/// Port for browsers if `core.web_address` has no port.
 pub const WEB_PORT: u16 = 443;
 
 table! {

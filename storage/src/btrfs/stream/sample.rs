@@ -21,7 +21,8 @@ pub(in crate::btrfs) fn stream(is_incremental: bool, steps: &[Step<'_>]) -> Vec<
     let first_step: Step<'_> =
         if is_incremental { (Kind::Snapshot, &header_attributes) } else { (Kind::Subvolume, &header_attributes[..2]) };
     let end_step: Step<'_> = (Kind::End, &[]);
-    let mut bytes = [&MAGIC[..], &[1, 0, 0, 0]].concat();
+    let version = 1_u32.to_le_bytes();
+    let mut bytes = [&MAGIC[..], &version[..]].concat();
     for (kind, attributes) in std::iter::once(&first_step).chain(steps).chain([&end_step]) {
         bytes.extend(encode(*kind, attributes));
     }

@@ -1,7 +1,10 @@
-// Actions on the files inside an instance.
+// Actions on the files inside an instance. In each action, `need: "guest"` requires the right to access a guest's data,
+// `command` is the equivalent `basalt` command, `done` is the notification after success, and `example` is the input of
+// a test that compares the command with the request. In a confirmation, `lost` lists what the action destroys.
 import { FolderPlus, Trash2, Upload } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 
+/** The file or directory that an action is applied to. */
 export interface FileTarget {
   name: string;
   instance: string;

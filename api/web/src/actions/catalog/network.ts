@@ -1,4 +1,12 @@
 // Networks and their related objects: ACLs, address sets, DNS zones and records, forwards, load balancers and peerings.
+//
+// A kind describes one type of object, from which `defineKind` derives the usual actions. In a kind, `noun` is its
+// `basalt` subcommand, `entity` selects its list of valid configuration keys in the server's metadata, `key` is the
+// field that names an object if that is not `name`, and `renames` says that objects can be renamed. `example` is the
+// input of a test that compares each action's requests with its `basalt` command.
+//
+// In an action, `done` is the notification after success, and `next` is the page to open afterwards. A field that is
+// `free` accepts any text besides its options.
 import { Plus } from "lucide-react";
 import { actionsOn, flag, href, keyValueArgs, list, optionsFrom, request, withoutEmptyValues } from "../define.ts";
 import { defineKind, type KindSpec, type ObjectRef, type ObjectScope } from "./kind.ts";
@@ -18,13 +26,14 @@ function defineNetworkKind(id: string, spec: Omit<KindSpec, "page" | "list">, pa
   });
 }
 
-/** The keys that the form offers at first, by network type. */
+/** The configuration keys that the form offers at first, by network type. */
 const USUAL_KEYS: Record<string, Record<string, string>> = {
   bridge: { "ipv4.address": "", "ipv6.address": "" },
   ovn: { network: "", "ipv4.address": "" },
   physical: { parent: "" },
 };
 
+/** The form has one map of configuration keys per network type, in a field that is named after the type. */
 const keysOfChosenType = (input: Record<string, unknown>) => withoutEmptyValues(Object(input[String(input.type)]));
 
 export const networks = {

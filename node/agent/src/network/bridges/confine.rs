@@ -44,6 +44,7 @@ pub(super) struct Enforcement {
     planner: Planner,
     /// Bridges whose DHCP servers do not have the reserved addresses yet.
     outdated_bridges: BTreeSet<NetworkName>,
+    /// Whether the last attempt to load the policy into the firewall succeeded, and no repair has failed since.
     is_applied: bool,
     /// When the tables were last known to be intact.
     last_repaired_at: Option<Instant>,
@@ -52,9 +53,10 @@ pub(super) struct Enforcement {
 /// Background maintenance of confinement, which never delays a guest's start.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
-    /// The name servers of restricted projects. Locked before the `Enforcement`.
+    /// The name servers of restricted projects. Lock order: take this lock before that of the `Enforcement`.
     resolvers: Mutex<Resolvers>,
-    /// Locked before the `Enforcement`, so that the latest tables are saved last.
+    /// Held while the firewall tables are saved to disk. It is taken before the lock of the `Enforcement`, so that the
+    /// latest tables are saved last.
     save_lock: Mutex<()>,
     /// Notified when the name servers differ from the policy.
     resolvers_outdated: Notify,
@@ -244,12 +246,13 @@ impl Enforcement {
                 }
                 self.planner.set_reserved(&network.name, reservations.addresses);
             }
-            // The rules are loaded all the same; guests without an address cannot send.
+            // The firewall rules are loaded despite the error. Guests without a reserved address cannot send packets.
             Err(error) => tracing::warn!(%name, error = error_chain(&error), "cannot reserve addresses"),
         }
     }
 
-    /// Undoes the changes of other programs, if there may be any.
+    /// Undoes the changes that other programs have made to the firewall tables. Without a known or suspected `change`,
+    /// the tables are checked only once per `REPAIR_INTERVAL`.
     async fn repair(&mut self, change: Option<ForeignChange>) -> Result<(), String> {
         if change.is_none() && self.last_repaired_at.is_some_and(|time| time.elapsed() < REPAIR_INTERVAL) {
             return Ok(());

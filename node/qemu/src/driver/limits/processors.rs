@@ -1,7 +1,7 @@
 //! The number of processors of a running VM.
 //!
-//! QEMU tracks the slots and their contents. The last processor is removed first, so a VM's processors always occupy
-//! the first slots, and its next owner only needs their count.
+//! QEMU tracks the CPU hot-plug slots and their contents. The last processor is removed first, so a VM's processors
+//! always occupy the first slots, and the target of a migration needs to know only their count.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ impl QemuDriver {
     /// Hot-plugs or unplugs CPUs until a running VM has its configured number, as far as it has slots for them.
     ///
     /// # Errors
-    /// The configured number takes effect only later. The error gives the reason.
+    /// The configured number cannot take effect now, and is deferred. The error gives the reason.
     pub(in crate::driver) async fn change_processors(&self, guest: &GuestSpec) -> Result<(), Error> {
         let id = guest.id;
         let desired_count = guest.vm()?.vcpu_count;
@@ -50,7 +50,7 @@ impl QemuDriver {
         let hotplug = async { set_processor_count(&mut self.connect_qmp(id).await?, count).await };
         hotplug.await.map_err(|error: BoxError| next_start_error(&error_chain(&*error)))?;
         if count > record.vcpu_count {
-            // The change is retried, and may succeed once the guest has booted.
+            // After an error here, the change is retried later, and may succeed once the guest has booted.
             self.online_processors(id, count)
                 .await
                 .map_err(|reason| deferred_error(reason, "soon, or at its next start"))?;
@@ -151,7 +151,7 @@ mod tests {
                         }
                         slot
                     };
-                    // As QEMU lists them.
+                    // QEMU lists the slots in reverse order.
                     json!({ "return": [slot(2), slot(1), slot(0)] }).to_string()
                 }
                 "query-kvm" => json!({ "return": { "enabled": self.1 == On::Kvm, "present": true } }).to_string(),
@@ -175,8 +175,8 @@ mod tests {
         }
     }
 
-    /// Gives a VM with one processor these numbers of them, one after the other. Returns what it has in the end, and why the
-    /// last change has failed.
+    /// Starts with a VM that has one processor, and sets its processor count to each of `counts` in turn. Returns the
+    /// paths of the processors at the end, and the error of the last change, if any.
     async fn change(counts: &[u32], on: On) -> (Vec<String>, Option<String>) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("qmp.sock");
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn processors_come_and_go_at_the_end() {
+    async fn processors_are_added_and_removed_in_the_last_slots() {
         let [first, second] = ["/machine/unattached/device[0]", "/machine/peripheral/processor1"].map(str::to_owned);
         assert_eq!(change(&[3, 3, 1, 2], On::Kvm).await, (vec![first.clone(), second.clone()], None));
         let refused = Some("an emulated VM does not support CPU hot-unplug".to_owned());

@@ -31,7 +31,7 @@ const DIALECT: &str = "9P2000.L";
 /// The largest message in bytes.
 const MAX_MESSAGE_BYTES: u64 = 128 << 10;
 const MAX_FIDS: usize = 4096;
-/// The attributes of stat(2).
+/// The mask in a `GETATTR` response that marks the attributes of stat(2) as valid (`P9_GETATTR_BASIC`).
 const BASIC_ATTRIBUTES: u64 = 0x7ff;
 
 fn os_error(code: i32) -> io::Error {
@@ -66,7 +66,8 @@ fn encode_with_length(size: usize, bytes: &[u8]) -> Vec<u8> {
     [&encode_numbers(&[(bytes.len() as u64, size)]), bytes].concat()
 }
 
-/// Encodes the 9P identifier of a file. Its number is a hash (FNV-1a) of its path.
+/// Encodes a qid, the 9P identifier of a file: its type (0x80 for a directory, 2 for a symbolic link, otherwise 0), a
+/// version that is always 0, and a file number, which is a hash (FNV-1a) of the path.
 fn encode_qid(path: &[String], metadata: &Metadata) -> Vec<u8> {
     let hash_byte = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     let file_type = if metadata.is_dir() { 0x80 } else { u64::from(metadata.is_symlink()) << 1 };
@@ -116,7 +117,8 @@ impl Server {
 
     fn execute(&mut self, message_type: u8, fields: &mut Fields<'_>) -> io::Result<Vec<u8>> {
         Ok(match message_type {
-            // Unlike in the specification, this keeps existing fids, because each mount begins with this request.
+            // Contrary to the specification, existing fids are kept. Each mount begins with this request, and must not
+            // invalidate the fids of earlier mounts.
             VERSION => {
                 let size = fields.take_number(4)?.min(MAX_MESSAGE_BYTES);
                 let dialect = if fields.take_string()? == DIALECT { DIALECT } else { "unknown" };
@@ -131,6 +133,7 @@ impl Server {
                 if fields.take_number(4)? as i32 & (O_ACCMODE | O_TRUNC) != 0 {
                     return Err(os_error(EROFS));
                 }
+                // The qid is followed by the I/O unit, which is left unspecified (0).
                 [encode_qid(&path, &metadata), vec![0; 4]].concat()
             }
             READ => self.read(fields)?,
@@ -163,7 +166,7 @@ impl Server {
             CLUNK => {
                 self.fids.remove(&(fields.take_number(4)? as u32)).map(|_| Vec::new()).ok_or_else(|| os_error(EBADF))?
             }
-            // Each request is answered at once.
+            // Each request is answered at once, so there is never a pending request to cancel.
             FLUSH => Vec::new(),
             XATTRWALK => return Err(os_error(EOPNOTSUPP)),
             _ => return Err(os_error(EROFS)),
@@ -215,7 +218,7 @@ impl Server {
         for (next_offset, name) in (1..).zip(names).skip(start_offset as usize) {
             let entry_path = [&path[..], std::slice::from_ref(&name)].concat();
             let Ok(metadata) = self.stat(&entry_path) else { continue };
-            // The type of a directory entry is that of its mode.
+            // The type of a directory entry (`d_type`) equals the file type bits of the mode, which start at bit 12.
             let offset_and_type = encode_numbers(&[(next_offset, 8), (u64::from(metadata.mode()) >> 12, 1)]);
             let entry =
                 [encode_qid(&entry_path, &metadata), offset_and_type, encode_with_length(2, name.as_bytes())].concat();

@@ -26,6 +26,10 @@ function useConfiguration({ name, project }: InstanceRow) {
   return { source, query, keys, devices, profiles: profiles.map((profile) => profile.name) };
 }
 
+/**
+ * The editor of an instance's configuration. `entity` selects the list of valid keys in the server's metadata, `noun`
+ * is the subcommand in the equivalent `basalt` command, and `extra` renders additional controls above the keys.
+ */
 export function Configuration({ instance }: { instance: InstanceRow }) {
   const { source, keys, profiles } = useConfiguration(instance);
   return (
@@ -56,6 +60,7 @@ export function Configuration({ instance }: { instance: InstanceRow }) {
 
 export function InstanceDevices({ instance }: { instance: InstanceRow }) {
   const { source, query, devices: inherited } = useConfiguration(instance);
+  // The object that has the devices. Its `document`, added below, holds the instance's editable fields.
   const parent = {
     kind: "instance",
     parentName: instance.name,
