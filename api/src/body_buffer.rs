@@ -1,9 +1,8 @@
-//! Reads request bodies into memory before their handlers run. Files are the exception: handlers copy them piece by
-//! piece.
+//! Reads request bodies into memory before their handlers run. Uploaded files are the exception: handlers stream them.
 //!
 //! ```text
-//!  small body -------------> read before anything is decided -----------------------------> handler
-//!  large body -> caller and access are known -> limit of the caller -> room in [`BodyBuffers`] -> handler
+//!  small body -> read it -> authenticate and authorize the caller -> handler
+//!  large body -> authenticate and authorize the caller -> reserve space in `BodyBuffers` -> read it -> handler
 //! ```
 //! If a response is sent while the request body is still in transit, the connection must be closed, because the rest of
 //! the body could not be distinguished from the next request. This affects real clients: Python's `http.client` sends
@@ -24,7 +23,7 @@ use crate::error::Error;
 /// Size of the largest body that is read before the caller is identified, in bytes. It is also the limit for untrusted
 /// callers, and is enough for a certificate and a token.
 pub(crate) const MAX_SMALL_BODY_BYTES: usize = 16 * 1024;
-/// Total size of larger bodies in memory, in bytes. Small ones are bounded by the number of connections.
+/// Total size of larger bodies in memory, in bytes. The memory for small bodies is bounded by the connection limit.
 const CAPACITY_BYTES: usize = 64 << 20;
 
 /// Returns the request, with its body in memory if the announced size is small.

@@ -49,7 +49,7 @@ impl<I: Iterator<Item: Serialize>> Serialize for LazyList<I> {
     }
 }
 
-/// Returns a synchronous response with an editable result and its ETag.
+/// Returns a synchronous response with an object that clients can edit, and the object's ETag.
 pub(crate) fn sync_with_etag(metadata: impl Serialize, etag: &str) -> Reply {
     let mut response = sync(metadata)?;
     let value = HeaderValue::from_str(&format!("\"{etag}\"")).map_err(|e| Error::Internal(e.to_string()))?;
@@ -68,6 +68,7 @@ fn with_warnings(reply: Reply, warnings: impl IntoIterator<Item = String>) -> Re
     let mut response = reply?;
     for warning in warnings {
         let text = warning.replace(char::is_control, " ").replace('\\', r"\\").replace('"', r#"\""#);
+        // 199 is HTTP's code for a miscellaneous warning.
         let value = format!("199 basalt \"{text}\"");
         let value = HeaderValue::from_bytes(value.as_bytes()).map_err(|e| Error::Internal(e.to_string()))?;
         response.headers_mut().append(WARNING, value);

@@ -1,8 +1,10 @@
 //! Builds the service from the route table, with the steps that every request passes before its handler.
 //!
 //! ```text
-//!  request -> metrics, gzip -> audit -> catch panic -> caller, access, cluster? -> merge -> handler -> headers -> response
+//!  request -> start the timer -> audit log -> catch panics -> admit -> handler -> gzip, metrics, headers -> response
 //! ```
+//! To admit a request is to identify its caller, check the caller's access, and check that a cluster exists if the
+//! route needs one.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -28,7 +30,8 @@ use crate::route::{Access, Need};
 use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 use crate::{audit, body_buffer, gzip, merge, reply, routes, uninitialized};
 
-/// Rules for unknown paths. Untrusted callers do not learn whether a path exists.
+/// Rules for unknown paths. `Access::Projects` admits all trusted clients and refuses the others, so that untrusted
+/// callers do not learn whether a path exists.
 const UNKNOWN_PATH_RULES: Rules = Rules {
     access: Access::Projects,
     need: Need::Nothing,
@@ -36,7 +39,8 @@ const UNKNOWN_PATH_RULES: Rules = Rules {
     served_without_cluster: ServedWithoutCluster::Nobody,
 };
 
-/// Returns a router with every route of `/` and `/1.0`. Requests need an [`Origin`] among their extensions.
+/// Returns a router with every route of `/` and `/1.0`. Each request must have an [`Origin`] among its extensions,
+/// which says through which listener it has arrived.
 pub fn router(api: &Arc<Api>) -> Router {
     let add_route = |router: Router<Arc<Api>>, route: crate::route::Route| {
         let admission = from_fn_with_state((api.clone(), route.rules, route.takes_files()), admit_and_run);
@@ -71,14 +75,17 @@ async fn admit_and_run(
         let (request, _reservation) =
             if takes_files { (request, None) } else { api.body_buffers.read(&caller, request).await? };
         let is_change = !matches!(*request.method(), Method::GET | Method::HEAD);
-        // Without a cluster, such a route serves only `incus admin init` and `lxd init`. The first change creates one.
+        // Before a cluster exists, `admit` refuses the routes marked `Nobody`, except for the requests of
+        // `incus admin init` and `lxd init`. The first of these requests that changes something creates the cluster.
         if is_change
             && rules.served_without_cluster == ServedWithoutCluster::Nobody
             && !api.latest_view().is_initialised()
         {
-            bootstrap::create_cluster(&api, None).await?;
+            let announced_api_address = None;
+            bootstrap::create_cluster(&api, announced_api_address).await?;
         }
-        // Runs the handler as the route's consistency rule requires.
+        // Depending on the route's consistency rule, the handler is retried after a conflict with a concurrent change,
+        // or runs on the leader, one request at a time.
         merge::run_handler(&api, rules, request, next).await
     };
     reply::into_response(reply_future.await)
@@ -91,7 +98,7 @@ async fn unknown_path(State(api): State<Arc<Api>>, request: Request) -> Response
 }
 
 async fn unknown_method(State(api): State<Arc<Api>>, method: Method, request: Request) -> Response {
-    // LXD and Incus return 501 here. No client checks this, and a 5xx is reserved for server faults.
+    // LXD and Incus return 501 here. Basalt returns 405: no client checks the code, and 5xx is for server faults.
     let code = StatusCode::METHOD_NOT_ALLOWED;
     let refusal = Envelope::<()>::error(code.as_u16(), format!("method {method} is not allowed on this path"));
     reply::into_response(admit(&api, UNKNOWN_PATH_RULES, request).await.map(|_| reply::json(code, &refusal)))
@@ -102,12 +109,14 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
     let (head, body) = body_buffer::buffer_small_body(request).await?.into_parts();
     let caller = crate::auth::identify(api, &head, rules.access).await?;
     if caller.is_from_member {
+        // Wait until this member's state is as recent as that of the member that sent the request.
         crate::applied::catch_up_with_sender(&*api.tasks.cluster, &head.headers).await;
     }
     let mut request = Request::from_parts(head, body);
     let view = api.latest_view();
     let origin = request.extensions().get::<Origin>();
-    // The caller's rights were read from this version of the state, so wait for it before they are read again.
+    // `rights_version` is the version of the state from which the caller's rights were read. They are read again below,
+    // which must not use an older state, so wait until this member has applied that version.
     if let Some(version) = caller.principal.rights_version
         && view.version < version
     {
@@ -131,6 +140,7 @@ async fn admit(api: &Api, rules: Rules, request: Request) -> Result<(Identity, R
         return Err(Error::NotInitialised);
     }
     request.extensions_mut().insert(rules);
+    // The `RightsLease` lets a long-running stream notice that its caller has lost the required rights.
     request.extensions_mut().insert(RightsLease::new(api.tasks.cluster.clone(), &caller));
     request.extensions_mut().insert(caller.clone());
     Ok((caller, request))
@@ -148,6 +158,7 @@ async fn finish_response(State(api): State<Arc<Api>>, request: Request, next: Ne
     // state.
     let is_read = matches!(method, Method::GET | Method::HEAD);
     let is_stale = is_read && api.latest_view().is_initialised() && api.tasks.cluster.raft_status().is_view_stale;
+    // A browser closes a websocket if the server selects none of the subprotocols that it has offered.
     let has_subprotocol = browser::offers_subprotocol(request.headers());
     let mut response = next.run(request).await;
     if has_subprotocol {

@@ -2,8 +2,8 @@
 //! authority (RFC 8555) and renews it after two thirds of its lifetime. It raises a warning if that fails, or if an
 //! uploaded certificate is about to expire.
 //!
-//! The only replicated state of an order is the answer to its challenge, which every member must serve. If the leader
-//! is lost, the next leader starts a new order.
+//! In this file, an order is an ACME order: a request for a certificate. Its only replicated state is the answer to its
+//! challenge, which every member must serve. If the leader is lost, the next leader starts a new order.
 
 mod order;
 
@@ -32,6 +32,9 @@ const MIN_ORDER_INTERVAL: Duration = Duration::from_secs(20 * 60);
 const MAX_ORDER_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// Seconds before its expiry at which a certificate without automatic renewal raises a warning.
 const EXPIRY_NOTICE_SECS: i64 = 14 * 86_400;
+const MICROS_PER_SEC: u64 = 1_000_000;
+/// Maximum length of the error text of a failed order.
+const MAX_ERROR_CHARS: usize = 600;
 
 /// Orders and renews the web certificate.
 pub(crate) struct WebCertificates {
@@ -43,6 +46,7 @@ pub(crate) struct WebCertificates {
 
 /// The last order of this leader.
 struct OrderAttempt {
+    /// Generation of the cluster's configuration at the time of the order. A change permits a new order at once.
     config_generation: Generation,
     ended_at: Instant,
     retry_delay: Duration,
@@ -56,7 +60,7 @@ impl WebCertificates {
 
     /// Orders a certificate if one is due. Returns the message of a warning, if there is a problem.
     async fn renew(&mut self, view: &StateView) -> Option<String> {
-        let now_secs = i64::try_from(self.clock.now().0 / 1_000_000).unwrap_or(i64::MAX);
+        let now_secs = i64::try_from(self.clock.now().0 / MICROS_PER_SEC).unwrap_or(i64::MAX);
         let has_web_address = view.members.values().any(|member| CORE_WEB_ADDRESS.of(&member.config).is_some());
         let certificate = view.secrets.web_certificate.as_ref();
         let Some(settings) = Settings::from_config(&view.config) else {
@@ -86,7 +90,7 @@ impl WebCertificates {
             failed_order.map_or(MIN_ORDER_INTERVAL, |order| (order.retry_delay * 2).min(MAX_ORDER_INTERVAL));
         let error = Box::pin(order::obtain_certificate(&*self.cluster, self.https.clone(), settings)).await.err();
         // Truncate the text: it comes from the authority, and is stored in the replicated state.
-        let error: Option<String> = error.map(|error| format!("{error:#}").chars().take(600).collect());
+        let error: Option<String> = error.map(|error| format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect());
         match &error {
             Some(error) => tracing::warn!(domain = settings.domain, error, "cannot obtain the web certificate"),
             None => tracing::info!(domain = settings.domain, "obtained the web certificate"),
@@ -100,6 +104,7 @@ impl WebCertificates {
 #[async_trait]
 impl Controller for WebCertificates {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
+        // The URL of the object that the warning is about.
         let entity = "/1.0/cluster/web-certificate".to_owned();
         let cause = Cause { kind: Kind::WebCertificate, project: None, entity, node: None };
         let problems: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
@@ -146,7 +151,7 @@ fn expiry_warning(certificate: &WebCertificate, now_secs: i64) -> Option<String>
 mod tests {
     use super::*;
 
-    /// Returns a certificate for the first 90 days of 2030, and a function from a day to its time.
+    /// Returns a certificate for the first 90 days of 2030, and a function from a day of 2030 to its Unix time.
     fn quarter() -> (WebCertificate, impl Fn(i64) -> i64) {
         let mut params = rcgen::CertificateParams::default();
         (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 4, 1));
@@ -157,15 +162,15 @@ mod tests {
 
     #[test]
     fn renewal_is_due_at_two_thirds_and_for_another_order() {
-        let (held, day) = quarter();
-        assert_eq!([59, 60, 91].map(|n| needs_renewal(&held, "a", day(n))), [false, true, true]);
-        assert!(needs_renewal(&held, "b", day(1)));
+        let (certificate, day) = quarter();
+        assert_eq!([59, 60, 91].map(|n| needs_renewal(&certificate, "a", day(n))), [false, true, true]);
+        assert!(needs_renewal(&certificate, "b", day(1)));
     }
 
     #[test]
     fn expiry_is_announced_two_weeks_ahead() {
-        let (held, day) = quarter();
-        assert_eq!(expiry_warning(&held, day(75)), None);
-        assert!(expiry_warning(&held, day(76)).unwrap().contains("valid until 2030-04-01"));
+        let (certificate, day) = quarter();
+        assert_eq!(expiry_warning(&certificate, day(75)), None);
+        assert!(expiry_warning(&certificate, day(76)).unwrap().contains("valid until 2030-04-01"));
     }
 }

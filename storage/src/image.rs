@@ -1,16 +1,16 @@
-//! Images: archives by fingerprint, their metadata, and unpacking them into a root.
+//! Stores image archives by fingerprint, reads their metadata, and unpacks them into a root file system or root disk.
 //!
 //! ```text
-//! upload --bytes--> Import (hashes) --finish: scan, rename--> ImageStore  <fp>, <fp>.rootfs
+//! upload --> Import (computes the fingerprint) --check, rename--> ImageStore: <fingerprint>, <fingerprint>.rootfs
 //! ImageFiles --inspect--> ImageMetadata
 //!            --unpack---> metadata.yaml, templates/, and rootfs/ or root.img   in a new directory of a pool
-//! TreeView --publish--> Import              an image of a volume
+//! files of a volume --publish--> Import     creates an image from a volume
 //! ```
 //!
 //! There are two formats: *unified* (one tarball with `metadata.yaml` and `rootfs/`) and *split* (a metadata tarball,
-//! and a root as tarball or squashfs). Images of virtual machines hold a disk as qcow2 instead: `rootfs.img` in the
-//! tarball, or the second file. Tarballs may be plain or compressed with gzip, bzip2, xz, lzma, zstd or lz4; the first
-//! bytes decide, never a name.
+//! and a second file with the root file system, as tarball or squashfs). Images of virtual machines hold a qcow2 disk
+//! instead: `rootfs.img` in the tarball, or the second file. Tarballs may be plain or compressed with gzip, bzip2, xz,
+//! lzma, zstd or lz4. The compression is detected from the first bytes, never from the file name.
 //!
 //! Images are untrusted. [`unpack`] documents what is refused. An import applies the same checks to the whole archive,
 //! so that a bad image is refused when it is uploaded rather than when it is used.
@@ -55,11 +55,11 @@ pub use publish::Publication;
 pub struct ImageFiles {
     /// The metadata tarball, or the whole of a unified image.
     pub metadata: PathBuf,
-    /// The root of a split image.
+    /// The root file system or disk of a split image.
     pub rootfs: Option<PathBuf>,
 }
 
-/// An image to unpack, and its target.
+/// An image to unpack, and the directory to unpack it into.
 #[derive(Debug, Clone, Copy)]
 pub struct UnpackJob<'a> {
     /// Names the pool in error messages.
@@ -67,6 +67,7 @@ pub struct UnpackJob<'a> {
     pub files: &'a ImageFiles,
     /// An empty directory that nothing else uses.
     pub target: &'a Path,
+    /// Limits on the unpacked content, such as its total size.
     pub limits: Limits,
     pub progress: &'a Progress,
 }

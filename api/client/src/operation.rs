@@ -24,8 +24,8 @@ const MAX_FAILURES: u32 = 5;
 const POLL_EXPIRED_TEXT: &str = "context deadline exceeded";
 
 impl Client {
-    /// Returns the client without its target. Any member finds an operation by its id alone, and a target would send
-    /// the request to the wrong member.
+    /// Returns a client that does not send the parameter `?target=MEMBER`. Any member finds an operation by its id
+    /// alone, and the parameter could send the request to a member that does not have the operation.
     fn without_target(&self) -> Self {
         self.with_target(None)
     }
@@ -46,10 +46,11 @@ impl Client {
         Ok(by_status.into_values().flatten().collect())
     }
 
-    /// Cancels an operation, or revokes a token.
+    /// Cancels an operation. The API represents pending tokens as operations, so this also revokes a token.
     pub async fn cancel_operation(&self, id: &str) -> Result<()> {
+        let no_body = None::<&()>;
         self.without_target()
-            .submit_and_wait(Method::DELETE, Path::of_collection("operations").segment(id), None::<&()>)
+            .submit_and_wait(Method::DELETE, Path::of_collection("operations").segment(id), no_body)
             .await
     }
 
@@ -97,7 +98,8 @@ impl Client {
     ) -> Result<Operation> {
         progress(operation);
         let report_progress = async {
-            let Ok(mut events) = self.events(&["operation"], true).await else { return };
+            let all_projects = true;
+            let Ok(mut events) = self.events(&["operation"], all_projects).await else { return };
             while let Some(Ok(event)) = events.next().await {
                 if let Some(operation_state) = operation_in_event(&event, &operation.id) {
                     progress(&operation_state);
@@ -107,7 +109,7 @@ impl Client {
         tokio::pin!(report_progress);
         let completion = self.wait(operation);
         tokio::pin!(completion);
-        // Polled by reference: the wait continues when the event stream ends.
+        // `completion` is polled by reference, so that it can still be awaited if the event stream ends first.
         tokio::select! {
             result = &mut completion => return result,
             () = &mut report_progress => {}

@@ -1,4 +1,4 @@
-//! Ports and registries that the requests to one member share.
+//! What all requests to one member share: its ports, and its in-memory tables of operations, secrets and locks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::secret::ImageSecrets;
 /// Time that a quorum may take to confirm the state.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Ports that requests use, and facts for their responses.
+/// The ports (traits) through which requests reach this member, and the member's version, addresses and directory.
 pub struct Ports {
     pub guests: Arc<dyn Guests>,
     pub files: Arc<dyn Files>,
@@ -57,9 +57,9 @@ pub struct Ports {
     pub state_dir: std::path::PathBuf,
 }
 
-/// Ports and registries of one member.
+/// The ports and in-memory tables of one member.
 pub struct Service {
-    /// The ports and registries that long-running work needs too, such as the cluster, operations and image servers.
+    /// The part that background tasks need too, such as the cluster, the table of operations and the image servers.
     pub tasks: Arc<TaskContext>,
     pub ports: Ports,
     /// The secrets for image downloads and uploads that this member has issued.
@@ -84,7 +84,7 @@ impl Service {
         Ok(view.unwrap_or_else(|_| Err(ReadError("no answer in time".into())))?)
     }
 
-    /// Starts an operation whose work returns the same errors as requests.
+    /// Starts an operation that executes `run` in the background, and returns its description for the client.
     pub fn start_operation<Fut>(&self, spec: OperationSpec, run: impl FnOnce(OperationHandle) -> Fut) -> Operation
     where
         Fut: Future<Output = OperationResult> + Send + 'static,

@@ -7,13 +7,15 @@ use crate::event::LifecycleEvent;
 use crate::instance_resource::instance_resources;
 use crate::operation::OperationSpec;
 
-/// Returns the URL of a volume without `?project=`: lxc takes everything after the last slash as the name.
+/// Returns the URL of a volume. It has no `?project=`, because the client `lxc` takes everything after the last slash
+/// as the volume's name.
 pub(crate) fn url(volume: &CustomVolume) -> String {
     format!("/1.0/storage-pools/{}/volumes/custom/{}", volume.pool, volume.name.url_encoded())
 }
 
-/// Returns the parameters of an operation on a volume. It is in the project of the request, whose events the client follows:
-/// a custom volume may belong to the default project, which shares it.
+/// Returns the parameters of an operation on a volume. The operation belongs to the project of the request, because the
+/// client follows the events of that project. The volume may be in a different project: a project without its own
+/// custom volumes uses those of the default project.
 pub(crate) fn operation_spec(call: &Call, description: &'static str, volume: Volume<'_>) -> OperationSpec {
     let resources = match volume.record {
         Record::Root(instance) => instance_resources(&instance.name),

@@ -1,5 +1,6 @@
-//! Parts of the document that the wire types do not express: known values of strings, the metadata of operations, and the
-//! messages of websockets. The types keep plain strings, so that clients accept values of later releases.
+//! Parts of the OpenAPI document that cannot be derived from the wire types: the known values of string fields, the
+//! metadata of operations, and the messages of websockets. The wire types use plain strings instead of enums, so that
+//! clients accept values of later releases.
 
 use basalt_types::event::{Lifecycle, Logging};
 use basalt_types::operation::Status;
@@ -64,11 +65,12 @@ pub(super) fn add_websocket_messages(generator: &mut SchemaGenerator) {
     generator.subschema_for::<Logging>();
 }
 
-/// Completes the named schemas.
+/// Adds the known values of string fields, and the schemas of operation metadata and events, to the generated schemas.
 pub(super) fn refine_schemas(schemas_by_name: &mut Map<String, Value>) {
     for (schema, field, values) in ENUMERATIONS {
         property(schemas_by_name, schema, field)["enum"] = json!(values);
     }
+    // All status codes of operations are below 500.
     let statuses: Vec<&str> = (0..500).filter_map(Status::from_code).map(Status::as_str).collect();
     property(schemas_by_name, "Operation", "status")["enum"] = json!(statuses);
     *property(schemas_by_name, "Operation", "metadata") =

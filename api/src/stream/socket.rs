@@ -25,8 +25,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const LINGER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Payload of the ping that follows the last output. Its pong acknowledges that the client has read all output.
 const LAST_PING_PAYLOAD: Bytes = Bytes::from_static(b"end");
-/// Interval between the filler frames that follow the last ping. Over TLS, pylxd processes the rest of a TLS record
-/// only when another record arrives.
+/// Interval between the filler frames that follow the last ping. The Python client pylxd needs them: it processes the
+/// rest of a TLS record only when another record arrives.
 const ACK_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum wait for the acknowledgement. Some clients read the output only after the operation has ended.
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -180,18 +180,18 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_is_known_here_before_the_client_hears_of_it() {
-        let (output, program) = std::io::pipe().unwrap();
-        std::io::Write::write_all(&mut &program, b"all").unwrap();
-        drop(program);
+        let (output, writer) = std::io::pipe().unwrap();
+        std::io::Write::write_all(&mut &writer, b"all").unwrap();
+        drop(writer);
         let output_complete = CancellationToken::new();
-        // Acts like a client: reads, and closes at the barrier.
-        let client = futures_util::sink::unfold(Vec::new(), |mut heard, message: Message| {
-            heard.push((message == Message::Text("".into()), output_complete.is_cancelled()));
-            assert!(heard.iter().all(|(barrier, known)| barrier == known), "{heard:?}");
-            std::future::ready(Ok::<_, std::io::Error>(heard))
+        // The client checks that `output_complete` is signalled when the barrier arrives, and not before.
+        let client = futures_util::sink::unfold(Vec::new(), |mut frames, message: Message| {
+            frames.push((message == Message::Text("".into()), output_complete.is_cancelled()));
+            assert!(frames.iter().all(|(is_barrier, is_complete)| is_barrier == is_complete), "{frames:?}");
+            std::future::ready(Ok::<_, std::io::Error>(frames))
         });
         let from = Arc::new(Fd::new(output.into()).unwrap());
-        let ended = copy_output(from, Box::pin(client), CancellationToken::new(), &output_complete, None).await;
-        assert_eq!((ended, output_complete.is_cancelled()), (CopyOutcome::Done, true));
+        let outcome = copy_output(from, Box::pin(client), CancellationToken::new(), &output_complete, None).await;
+        assert_eq!((outcome, output_complete.is_cancelled()), (CopyOutcome::Done, true));
     }
 }

@@ -1,14 +1,14 @@
-//! Decides when the precopy of a move has converged, so that the guest can be stopped for the last changes.
+//! Decides when the precopy of a move has converged, so that the guest can be stopped to copy the last changes.
 //!
 //! ```text
-//!  everything --> changes since then --> changes since then ... --> the guest stops --> the last changes
+//!  copy all data --> copy the changes --> copy the changes ... --> stop the guest --> copy the last changes
 //! ```
 //! Each copy is a round. Data written during one round is copied in the next, so rounds get shorter until they are
 //! bounded by the time to scan for changes, or by the guest's write rate.
 
 use std::time::Duration;
 
-/// Maximum number of rounds, even if they are still getting shorter. With a budget, twice as many are allowed.
+/// Maximum number of rounds, even if they are still getting shorter. It is doubled if there is a downtime budget.
 const MAX_ROUNDS: usize = 12;
 /// A round counts as shorter only if it takes less than this fraction of the previous one.
 const SHRINK_RATIO: f64 = 0.8;
@@ -71,16 +71,17 @@ mod tests {
 
     use super::*;
 
-    fn run(budget: Option<u64>, rounds: &[u64]) -> Vec<NextStep> {
-        let mut all = Rounds::new(budget.map(Duration::from_millis));
-        rounds.iter().map(|took| all.next_step(Duration::from_millis(*took))).collect()
+    /// Returns the decision after each round.
+    fn run(budget_ms: Option<u64>, durations_ms: &[u64]) -> Vec<NextStep> {
+        let mut rounds = Rounds::new(budget_ms.map(Duration::from_millis));
+        durations_ms.iter().map(|duration_ms| rounds.next_step(Duration::from_millis(*duration_ms))).collect()
     }
 
     #[test]
     fn the_guest_stops_when_rounds_are_short_enough() {
         use NextStep::{Refuse, Round, StopGuest};
         assert_eq!(run(Some(500), &[60_000, 3_000, 400]), [Round, Round, StopGuest]);
-        // Even if the first one was short: it says nothing of what the guest writes.
+        // A second round follows even a short first round, which does not show how fast the guest writes.
         assert_eq!(run(Some(500), &[100, 100]), [Round, StopGuest]);
         assert_eq!(run(None, &[60_000, 3_000, 400, 390]), [Round, Round, Round, StopGuest]);
         // A guest that writes all the time is not stopped for longer than its user allows.

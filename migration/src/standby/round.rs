@@ -4,7 +4,8 @@
 //!  lock all copies --> the owner snapshots all volumes --> fetch each --> record the round --> remove earlier snapshots
 //! ```
 //! A failover uses the snapshots of the last recorded round, so a round that is interrupted before it is recorded has
-//! no effect.
+//! no effect. An `Original` is a volume of the group on its owner, and an `Update` is the work on its local copy. A
+//! round that must be abandoned and started again returns `StepError::Superseded`.
 
 use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId};
@@ -17,18 +18,20 @@ use super::updatable_group;
 use super::update::Update;
 use crate::context::Context;
 
-/// Brings the copies of an instance and its group up to date. `is_first` marks the initial copy, which takes too long
-/// to be restarted after a network outage. `contact` tracks whether the owner is reachable.
+/// Brings the copies of an instance and its group up to date. `contact` tracks whether the owner is
+/// reachable. When a long network outage ends, the round is started again, unless it `is_first`: the initial copy takes
+/// too long for that.
 pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_first: bool) -> Result<(), StepError> {
     let view = ctx.cluster.view();
-    // The originals are the group's volumes on their owner.
+    let may_restart = !is_first;
     let (group, originals) = updatable_group(&view, ctx.local_member, id).ok_or(StepError::Superseded)?;
     let transfer = async {
         let result = tokio::select! {
             biased;
             result = fetch(ctx, &view, &group, &originals) => result,
-            () = contact.until_restart_is_due(ctx, !is_first) => return Err(StepError::Superseded),
+            () = contact.until_restart_is_due(ctx, may_restart) => return Err(StepError::Superseded),
         };
+        // If there was an outage, it explains the failure, so retry after the outage instead of reporting the error.
         if result.is_err() && contact.wait_out_outage(ctx).await {
             return Err(StepError::Superseded);
         }
@@ -39,9 +42,10 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
         () = until_originals_change(ctx, id, &originals) => return Err(StepError::Superseded),
         result = transfer => result?,
     };
-    // This step is not cancelled, and runs under the locks: in a failover, all volumes must use the same recorded
-    // round, even across a restart.
-    // Root volumes have no name.
+    // The round is recorded outside the `select!`, so that the recording cannot be cancelled, and while `updates` holds
+    // the locks of the copies. A failover must find the same round for all volumes, even after an agent restart.
+    //
+    // The originals without a name are the root volumes, which have the ids of their instances.
     let root_updates = updates.iter().filter(|update| update.original.name.is_none());
     let capture_times: Vec<_> = root_updates.map(|root| (InstanceId(root.original.id.0), root.captured_at)).collect();
     let volumes = updates.iter().map(|update| (update.original.id, update.next_record.clone())).collect();
@@ -54,8 +58,8 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     Ok(())
 }
 
-/// Waits until the volumes to copy have changed. An unreachable owner alone does not end a transfer, which would have
-/// to restart.
+/// Waits until the set of volumes to copy has changed, or a property such as their owner or pool. It keeps waiting if
+/// the owner is merely unreachable, because an abandoned transfer would have to start again.
 async fn until_originals_change(ctx: &Context, id: InstanceId, originals: &[Original]) {
     let current_originals = |view: &ClusterState| {
         Original::all_of_group(

@@ -1,5 +1,9 @@
 //! The target side of a VM's live migration: checks that the VM can run here, and receives its memory state. The target
-//! opens one connection to the source, called a line, for each stream. `ctx.vm_transport` sends the requests to the source.
+//! opens one connection to the source for each stream: the memory, each additional (multifd) memory channel, and each
+//! disk. `ctx.vm_transport` sends the requests to the source.
+//!
+//! A VM's description is the JSON text from which a driver recreates the running VM on another host. A move's plan
+//! holds the project, name and spec that the instance will have after the move.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +25,7 @@ fn no_engine_error() -> StepError {
     StepError::Missing("this member cannot run virtual machines".into())
 }
 
+/// Returns the driver's interface for live migration. Fails if there is no driver, or it has no such interface.
 fn migratable(driver: Option<&Arc<dyn InstanceDriver>>) -> Result<&dyn Migratable, StepError> {
     driver.ok_or_else(no_engine_error)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
 }
@@ -38,6 +43,7 @@ pub(super) async fn check_hardware(ctx: &Context, instance: &Instance, current_m
     let timeout_error = |_| Err(StepError::PeerGone("the source member is not responding".into()));
     match tokio::time::timeout(HARDWARE_QUERY_TIMEOUT, query).await.unwrap_or_else(timeout_error) {
         Ok(Some(hardware)) => {
+            // `hardware_engine` is the driver that records and checks the virtual hardware of such a VM.
             Ok(ctx.drivers.hardware_engine(instance).ok_or_else(no_engine_error)?.check_hardware(&hardware).await?)
         }
         Ok(None) => Ok(()),
@@ -97,9 +103,9 @@ pub(super) async fn receive_vm(
     let plan = &current_move.plan;
     let spec =
         Spec { devices: plan.spec.devices.clone(), profiles: plan.spec.profiles.clone(), ..instance.spec.clone() };
-    // A bound device depends on the instance's current member.
+    // A member-bound device depends on the instance's current member, and prevents a start elsewhere.
     if let Some(device) = view.first_member_bound_device(&plan.project, &spec) {
-        // This member may have another disk under the same name.
+        // Do not try to open the device here: on this member, the same name may refer to a different disk.
         return Err(StepError::Refused(format!("device {device} exists only on the source member")));
     }
     let local_instance =
@@ -117,7 +123,7 @@ pub(super) async fn receive_vm(
     let connect_error =
         |error: std::io::Error| StepError::PeerGone(format!("cannot connect to the source member: {error}"));
     let compress = TRANSFER_COMPRESSION.of(&view.config);
-    // QEMU compresses only with multifd.
+    // QEMU compresses only with multifd, so compression needs at least one channel.
     let count = MIGRATION_CHANNELS.of(&view.config).max(compress.into());
     let channels = if count > 0 && migratable_driver.has_channels(&description).await {
         Channels { count, compress }
@@ -159,8 +165,8 @@ pub(super) async fn receive_vm(
     result
 }
 
-/// Waits until a member is offline. If its host has lost power, the connections to it are not closed, so this is the
-/// only sign.
+/// Waits until the cluster marks a member as offline. If its host has lost power, the connections to it are not closed,
+/// so nothing else would reveal the failure.
 async fn until_offline(ctx: &Context, member: NodeId) {
     loop {
         // Sleep first: a member that has just returned is still marked as offline.

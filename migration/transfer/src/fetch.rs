@@ -4,11 +4,12 @@
 //! ```text
 //!  fetch --attempt--> finish: installs the volume atomically
 //!          |  ^
-//!          |  +-- the sender has ended the transfer, or is not ready: describe the received part, and resume
+//!          |  +-- the sender has ended the transfer, or is not ready: tell it what has arrived, and resume
 //!          |  +-- the pool is busy: begin again
-//!          |  +-- a native stream cannot be applied: compare trees instead, if that is accepted
+//!          |  +-- a native stream cannot be applied: request file-level changes instead, if `StreamFormat` allows
 //!          '----> error: no part of the volume was ever visible
 //! ```
+//! Each attempt uses one session: a pair of byte streams to and from the sender, which survives reconnections.
 
 mod failure;
 mod incoming;
@@ -39,7 +40,7 @@ pub struct Target<'a> {
     pub store: &'a Store,
     /// How error messages name the pool.
     pub error_context: &'a str,
-    /// The volume.
+    /// The id, epoch and settings that the volume gets.
     pub new_volume: &'a NewVolume,
     /// Whether an existing volume is updated to match the source. It keeps its own snapshots.
     pub is_refresh: bool,
@@ -61,8 +62,9 @@ pub enum StreamFormat {
 }
 
 /// Creates or refreshes a volume from one on another member or in another pool, to which `link` opens connections.
-/// Idempotent: a complete volume with this epoch is kept, unless a refresh is requested. Atomic. `progress` counts
-/// bytes of the volume, sent or not.
+/// Returns the volume, attached for use. The volume appears atomically. The call is idempotent: a complete volume with
+/// the requested epoch is kept, unless a refresh is requested. `progress` counts the bytes of the volume, including
+/// those that need not be sent.
 pub async fn fetch(
     link: &dyn Link,
     target: Target<'_>,
@@ -80,12 +82,13 @@ pub async fn fetch(
 
 /// Returns the volume if it is already complete with the requested epoch.
 async fn open_if_complete(target: Target<'_>) -> Result<Option<Attached>, Error> {
-    let Target { store, new_volume: to, .. } = target;
-    let existing_volume = store.volumes.find(to.id).await?.filter(|volume| volume.is_complete && !target.is_refresh);
+    let Target { store, new_volume: requested, .. } = target;
+    let id = requested.id;
+    let existing_volume = store.volumes.find(id).await?.filter(|volume| volume.is_complete && !target.is_refresh);
     match existing_volume {
-        Some(volume) if volume.epoch == to.epoch => Ok(store.volumes.open(to.id).await?),
-        Some(volume) if !(to.may_replace && volume.epoch < to.epoch) => {
-            Err(basalt_storage::Error::EpochMismatch { id: to.id, found: volume.epoch, wanted: to.epoch }.into())
+        Some(volume) if volume.epoch == requested.epoch => Ok(store.volumes.open(id).await?),
+        Some(volume) if !(requested.may_replace && volume.epoch < requested.epoch) => {
+            Err(basalt_storage::Error::EpochMismatch { id, found: volume.epoch, wanted: requested.epoch }.into())
         }
         Some(_) | None => Ok(None),
     }
@@ -135,6 +138,7 @@ async fn attempt(
     progress: &Progress,
 ) -> (Result<(), Error>, Option<SessionLoss>) {
     let (session, mut input, mut output) = Session::new(uuid::Uuid::new_v4());
+    // The window holds the buffers of the session's two streams.
     let window = session.window.clone();
     let receive = async {
         let receive_result = incoming_volume.receive(&mut input, &mut output, progress).await;

@@ -1,19 +1,21 @@
-//! Storage volumes of users on this host. Each has a task, like an instance, that wakes only when there is work for it.
+//! The storage volumes (custom volumes) on this host. Like an instance, each has a task that wakes only when there is
+//! work for it.
 //!
 //! ```text
 //!   task --> record (replicated state) --+
 //!     |                                  +--> plan --> execute --> pool, and then a report
 //!     '----> pool (this host) -----------+
 //! ```
-//! Guests attach volumes themselves: see `device::volume`. No guest uses a volume while its content is replaced: the
-//! cluster refuses such requests, and an automatic start waits. The volume's lock resolves races between the two.
+//! An instance's own task attaches volumes to its guest: see `device::volume`. No guest uses a volume while its content
+//! is being replaced: the cluster refuses conflicting requests, and an automatic start waits. If a start races with a
+//! replacement, the volume's lock serializes them.
 //!
 //! **Unknown volumes.** A pool may hold volumes that are unknown to the cluster, for example when its member returns
-//! after a forced removal. They are kept, because they contain user data, and only a recovery can determine their
-//! project. Volumes that their users have deleted in the meantime are removed.
+//! after a forced removal. They are kept, because they contain user data, and only `basalt recover` can determine
+//! their project. Volumes that their users have deleted in the meantime are removed.
 //!
-//! **Moves.** An instance's task fetches the volumes that move here along with it. Once the move has ended, the member
-//! that is not their owner removes its copies.
+//! **Moves.** An instance's task fetches the volumes that move here along with it. Once the move has ended, the
+//! copies are removed on the member that does not own them: the source after a success, the target after an abort.
 
 mod execute;
 mod steps;
@@ -54,7 +56,8 @@ struct AppliedSizes(watch::Sender<BTreeMap<VolumeId, ResizeOutcome>>);
 
 impl AppliedSizes {
     /// Whether a volume needs no resize. A volume that was never edited has its size from its creation, unless it has
-    /// special accounting settings: uploads do not apply those, and earlier releases ignored them.
+    /// ZFS settings that change how its size is accounted, such as `zfs.reserve_space`. Those are not applied when a
+    /// volume is created by an upload, and earlier releases ignored them. A new volume has generation 1.
     fn is_applied(&self, volume: &CustomVolume) -> bool {
         volume.generation <= Generation(1)
             && basalt_pools::layout::volume_size_accounting(volume) == Accounting::default()
@@ -85,24 +88,24 @@ impl Agent {
     pub async fn wait_for_resize(&self, id: VolumeId, generation: Generation) -> Result<(), StepError> {
         let resize_result = async {
             let mut sizes = self.custom_volumes.applied_sizes.0.subscribe();
-            let is_settled = |sizes: &BTreeMap<_, (Generation, _)>| {
+            let has_result = |sizes: &BTreeMap<_, (Generation, _)>| {
                 sizes.get(&id).is_some_and(|(applied_generation, _)| *applied_generation >= generation)
             };
             // The sender lives as long as the agent, so this cannot fail.
-            let sizes = sizes.wait_for(is_settled).await;
+            let sizes = sizes.wait_for(has_result).await;
             sizes.ok().and_then(|sizes| sizes.get(&id).map(|(_, result)| result.clone())).unwrap_or(Ok(()))
         };
         let no_resize_needed = async {
             let mut view = self.ctx.cluster.view();
-            // A volume that nobody has edited has had its size from the start.
+            // No resize follows if the volume was never edited (generation 1), or once it is deleted or not ready.
             while generation > Generation(1) && view.volumes.get(&id).is_some_and(CustomVolume::is_ready) {
                 view = self.ctx.cluster.changed_since(view.version).await;
             }
         };
         tokio::select! {
-        result = resize_result => result,
-                    () = no_resize_needed => Ok(()),
-                }
+            result = resize_result => result,
+            () = no_resize_needed => Ok(()),
+        }
     }
 
     fn wake_volume(self: &Arc<Self>, id: VolumeId) {
@@ -119,7 +122,8 @@ impl Agent {
         )
     }
 
-    /// Wakes the tasks of volumes that have new work after a change of the state, and of instances that waited for one.
+    /// After a change of the state, wakes the tasks of volumes that have new work, and the tasks of instances whose
+    /// volume has ceased to be busy.
     pub(super) fn handle_volume_changes(self: &Arc<Self>, old_view: &StateView, new_view: &StateView) {
         for volume in changed_volumes(old_view, new_view, self.ctx.local_member) {
             if self.volume_has_work(new_view, volume) {
@@ -135,8 +139,8 @@ impl Agent {
             old_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
                 && !new_view.is_volume_on_or_moving_to(self.ctx.local_member, **id)
         };
-        // A member that returns after a failover may never see the move, so also check `abandoned_volume_epochs`, the
-        // volumes that were lost with a former owner.
+        // A member that returns after a failover may never see a state in which the move was in progress. So also check
+        // `abandoned_volume_epochs`, which lists the volumes that a failover has taken from a former owner.
         let candidate_ids = old_view.volume_moves.keys().chain(new_view.abandoned_volume_epochs.keys());
         // Volumes in shared pools also change their owner without a move.
         let may_have_new_owner = new_view.has_shared_pools() && old_view.volumes != new_view.volumes;
@@ -159,6 +163,7 @@ impl Agent {
         let foreign_volumes = volumes_on_disk
             .into_iter()
             .filter(|(id, pool)| !belongs_on_member(&view, self.ctx.local_member, *id, pool));
+        // The epoch of the data on disk is not read here, so the lowest epoch stands in for it.
         let (leftovers, foreign_volumes): (BTreeMap<_, _>, BTreeMap<_, _>) =
             foreign_volumes.partition(|(id, _)| view.may_remove_volume_data(*id, Epoch::default()));
         self.custom_volumes.leftovers.lock().clone_from(&leftovers);

@@ -1,10 +1,13 @@
 //! The life cycle of containers, through LXC's programs. A monitor is the LXC process that supervises one container.
+//! `STATE` stands for the agent's state directory.
 
 // Explains from LXC's log why a guest did not start.
 mod cause;
 // Applies a new configuration to a running guest.
 mod change;
+// Finds the init and monitor processes of a guest.
 mod discover;
+// Files that LXC keeps outside the runtime directories.
 mod files;
 // Hot-plugs and unplugs devices until a guest has its desired devices.
 mod follow;
@@ -14,7 +17,9 @@ mod lxcfs;
 mod modes;
 // Proxy ARP and NDP entries for routed interfaces.
 mod neighbours;
+// Hot-plugs and unplugs a single device.
 mod plug;
+// Runs the processes of proxy devices.
 mod proxies;
 mod start;
 mod stop;
@@ -50,8 +55,10 @@ pub(crate) use basalt_driver::host::step_error;
 use change::has_pending_change;
 use discover::GuestProcesses;
 
-/// Capacity of the event queue. While it is full, watchers wait; no event is lost.
+/// Capacity of the event queue. While it is full, the tasks that watch guests wait; no event is lost.
 const EVENT_QUEUE_CAPACITY: usize = 1024;
+/// Argument that makes `discover` and `status` first wait for a guest that is starting, rebooting or ending.
+const WAIT_FOR_TRANSITION: bool = true;
 
 /// Runs the containers of one node.
 #[derive(Debug)]
@@ -66,6 +73,7 @@ pub struct LxcDriver {
     /// An immutable in-memory copy of the program `lxc-attach`.
     pub(crate) sealed_attach_cache: SealedCopyCache,
     boot_id: String,
+    /// Watches the processes of guests, and sends the events that `events` receives.
     watcher: Watcher,
     events: Mutex<Option<mpsc::Receiver<Event>>>,
     locks: InstanceLocks,
@@ -75,8 +83,8 @@ pub struct LxcDriver {
 }
 
 impl LxcDriver {
-    /// Inspects the host and creates `STATE/lxc`. Fails only without that directory or any cgroup hierarchy; `probe`
-    /// reports everything else that is missing.
+    /// Inspects the host and creates `STATE/lxc`. Fails if that directory cannot be created, or if no cgroup
+    /// hierarchy is mounted. Other missing requirements are no error here: `probe` reports them.
     pub fn new(options: LxcOptions) -> Result<Self, Error> {
         let LxcOptions { state_dir, cgroup_prefix, runner, supervisor } = options;
         let lxc_path = create_engine_directory(&state_dir, "lxc")?;
@@ -116,11 +124,10 @@ impl LxcDriver {
         self.directory(id).read_stamp().map_err(step_error(id, "read the record"))
     }
 
-    /// The init of a running guest.
+    /// Returns the init process of a guest. Fails if the guest is not running.
     pub(crate) async fn require_running(&self, id: InstanceId) -> Result<Process, Error> {
         let stamp = self.read_stamp(id)?.ok_or(Error::NotFound { id })?;
-        // The argument `true` waits for a guest that is starting, rebooting or ending.
-        self.discover(&stamp, true).await?.init.ok_or(Error::NotRunning { id })
+        self.discover(&stamp, WAIT_FOR_TRANSITION).await?.init.ok_or(Error::NotRunning { id })
     }
 
     /// Fails if the guest is stopped or frozen: a process that enters a frozen guest would hang.
@@ -143,10 +150,11 @@ impl LxcDriver {
             () if self.cgroup(stamp.id).is_frozen() => State::Frozen,
             () => State::Running,
         };
-        // A change that a crash interrupted must be repeated.
+        // If a crash interrupted a change of the configuration, generation 0 is reported, so that the agent repeats it.
         let is_changing = is_running && has_pending_change(&self.directory(stamp.id));
         let has_ended = wait_for_transition && !is_running;
-        // A start is recorded with its monitor, unless it was a reboot that failed or the guest ended at once.
+        // The record of a start names the monitor process, unless the start was a reboot that failed, or the guest
+        // exited at once. So a record without a monitor indicates a failed start.
         let has_failed = has_ended
             && is_same_boot
             && processes.last_start.as_ref().is_some_and(|last_start| last_start.monitor.is_none());
@@ -184,7 +192,7 @@ impl LxcDriver {
     /// Kills the guest, even one that is rebooting and about to come back.
     async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         loop {
-            let processes = self.discover(stamp, true).await?;
+            let processes = self.discover(stamp, WAIT_FOR_TRANSITION).await?;
             self.kill_guest_once(stamp, &processes).await?;
             if !self.is_starting(stamp.id)? {
                 return Ok(());
@@ -198,8 +206,8 @@ impl LxcDriver {
             init.kill().map_err(step_error(id, "kill"))?;
             let group = self.cgroup(id);
             if group.is_frozen() {
-                // On cgroup version 1, a frozen process cannot die. The group may already be gone if the guest was
-                // frozen only briefly.
+                // On cgroup version 1, a frozen process cannot die, so thaw it. If the guest was frozen only briefly,
+                // it may have died, and its cgroup may already be gone.
                 match ignore_missing(group.set_frozen(false).await) {
                     // The kernel returns this if the group is removed while its file is open.
                     Err(error) if error.raw_os_error() == Some(nix::libc::ENODEV) => {}
@@ -225,14 +233,15 @@ impl InstanceDriver for LxcDriver {
     async fn list(&self) -> Result<Vec<GuestStatus>, Error> {
         let mut statuses = Vec::new();
         for stamp in list_stamps(&self.lxc_path, &self.locks)? {
-            statuses.extend(status_or_log(stamp.id, self.status(&stamp, !self.locks.is_locked(stamp.id)).await));
+            let wait_for_transition = !self.locks.is_locked(stamp.id);
+            statuses.extend(status_or_log(stamp.id, self.status(&stamp, wait_for_transition).await));
         }
         Ok(statuses)
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
         let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
-        let guest_status = self.status(&stamp, true).await?;
+        let guest_status = self.status(&stamp, WAIT_FOR_TRANSITION).await?;
         // A start that failed early has created no cgroup, but may have created mounts.
         let is_clean = || !self.cgroup(id).exists() && !staged::has_any(self.directory(id).path());
         if guest_status.state != State::Stopped || is_clean() {
@@ -242,8 +251,8 @@ impl InstanceDriver for LxcDriver {
             return Ok(Some(guest_status));
         }
         if let Some(_lock) = self.locks.try_lock(id) {
-            // The guest ended by itself, and its monitor cannot remove the group that it runs in.
-            let processes = self.discover(&stamp, true).await?;
+            // The guest stopped by itself. Clean up here, because a monitor cannot remove the cgroup that it runs in.
+            let processes = self.discover(&stamp, WAIT_FOR_TRANSITION).await?;
             if !processes.is_running() {
                 self.clean_up(&stamp, &processes).await?;
             }
@@ -264,7 +273,7 @@ impl InstanceDriver for LxcDriver {
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {
         let _lock = self.locks.lock(id).await;
         let Some(stamp) = self.read_stamp(id)? else { return Ok(()) };
-        let processes = self.discover(&stamp, true).await?;
+        let processes = self.discover(&stamp, WAIT_FOR_TRANSITION).await?;
         if let Some(init) = processes.init
             && !mode.force
         {
@@ -297,8 +306,8 @@ impl InstanceDriver for LxcDriver {
         }
         self.guest_api_sockets.close(id);
         files::remove_lock(&self.lxc_path, &id.to_string()).map_err(step_error(id, "remove the engine's lock"))?;
-        // The parent directories and parent cgroups stay, empty or not: another guest, of this node or of another one on
-        // this host, may be about to start, and LXC fails if one disappears between two of its steps.
+        // The parent directories and parent cgroups are kept even if they are empty. Another guest may be about to
+        // start, possibly under another agent on this host, and LXC fails if a parent disappears during the start.
         self.directory(id).remove().map_err(step_error(id, "remove the runtime directory"))
     }
 

@@ -1,4 +1,5 @@
-//! Validated names. No other external text may reach argument lists, nftables rules, file names or configuration lines.
+//! Validated names. Text from outside this crate must be validated as one of these types before it is put into argument
+//! lists, nftables rules, file names or configuration lines.
 
 use std::{fmt, str::FromStr};
 
@@ -76,7 +77,7 @@ impl DnsName {
 pub struct HwAddr(pub [u8; 6]);
 
 impl HwAddr {
-    /// Whether a single interface can have it: neither multicast nor all zeros.
+    /// Whether the address can be assigned to an interface: it is neither multicast nor all zeros.
     pub fn is_unicast(self) -> bool {
         self.0[0] & 1 == 0 && self.0 != [0; 6]
     }

@@ -10,6 +10,8 @@
 //!                 |--- cgroup files: limits, usage
 //!                 '--- pidfd of the process: signals that the guest has ended --> Event
 //! ```
+//! `STATE` is the agent's state directory, and `STATE/qemu/<id>` is the VM's runtime directory. `runtime.json` holds
+//! the VM's stamp, and `run.json` describes its last start.
 //!
 //! **Invariants.**
 //! - No state exists only in `basaltd`: after a restart, the driver finds every guest by its runtime directory, and its
@@ -20,28 +22,34 @@
 //! - `machine.json` lists the hot-pluggable devices of a running VM: see `driver::plug`.
 //! - The hardware that a VM keeps from one start to the next is recorded on its own volume: see `hardware::recorded`.
 //!   Its memory can be saved there, too: see `driver::migrate::saved`.
-//! - A host device that is passed through stays reserved for its VM until the host has it back: see `passthrough`.
+//! - A host device that is passed through stays reserved for its VM until it has been returned to the host: see
+//!   `passthrough`.
 //!
-//! **Failure.** A failed start leaves a stopped guest, and QEMU's own messages in the error and in the log.
+//! **Failure.** After a failed start, the guest is stopped, and QEMU's own messages are in the error and in the log.
 //!
 //! **Not here.** Disks, bridges and switch ports: the agent creates them before `start`. Code shared with microVMs is
 //! in [`basalt_vm`].
 
+// Chooses between KVM and emulation.
 mod accelerator;
 mod driver;
 // Asks QEMU which features a CPU model has on this host.
 mod expansion;
 mod firmware;
 mod hardware;
+// Files of saved memory.
 mod memory;
 mod numa;
 mod passthrough;
+// Checks the host for everything that VMs need.
 mod probe;
 mod qmp;
+// The protocols in which QEMU serves the screen of a VM.
 mod screens;
 mod tpm;
 mod uefi_variables;
 mod virtiofs;
 mod vsock;
 
+// `holder` is the helper process that keeps the multifd connections of a migrating VM open if `basaltd` is killed.
 pub use driver::{QemuDriver, holder};

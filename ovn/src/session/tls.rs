@@ -1,6 +1,6 @@
-//! TLS for database connections. The server's certificate must be signed by the pinned authority, or be the pinned
-//! certificate itself. Host names are not checked: Open vSwitch's tools create one certificate per daemon, without an
-//! address.
+//! TLS for connections to OVN's databases. The configured CA certificates are pinned: the server's certificate must be
+//! signed by one of them, or be one of them. Host names are not checked, because Open vSwitch's tools create one
+//! certificate per daemon, without an address.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ impl Tls {
     /// key.
     ///
     /// # Errors
-    /// One of the texts is invalid, or certificate and key do not match. The error names the text.
+    /// One of the texts is invalid, or certificate and key do not match. The error says which text is at fault.
     pub fn new(ca: &str, certificate: &str, key: &str) -> Result<Self, Error> {
         let pinned = certificates("CA certificate", ca)?;
         let chain = certificates("client certificate", certificate)?;
@@ -77,7 +77,8 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // A self-signed certificate can be pinned itself. The signature check below proves that the server has its key.
+        // The server's own self-signed certificate may be pinned. The handshake signature, which the methods below
+        // verify, proves that the server has the private key.
         if self.pinned.iter().any(|p| p.as_ref() == end_entity.as_ref()) {
             return Ok(ServerCertVerified::assertion());
         }

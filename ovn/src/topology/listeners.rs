@@ -1,5 +1,8 @@
 //! Generates the northbound rows for network forwards and load balancers ("listeners"), which map addresses on the
-//! uplink to internal addresses. A forward is a load balancer with one target for each port.
+//! uplink to internal addresses. A target is such an internal address, and a forward is a load balancer with one
+//! target for each TCP or UDP port.
+//!
+//! Each row is identified by a key. `Rows::add` returns the existing row if there already is one with that key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -77,7 +80,8 @@ impl Balancer<'_> {
         rows.add(Table::LogicalSwitch, net.row_key("ls-int")).add_reference("load_balancer", key);
     }
 
-    /// Only backends that are interfaces on this network are checked; OVN cannot check other backends.
+    /// Adds health checks to the load balancer row with this `key`. OVN can check only the targets that have a logical
+    /// switch port on this network.
     fn add_health_checks(&self, rows: &mut Rows, key: &str, vips: &BTreeMap<String, Vec<String>>, check: HealthCheck) {
         let Some(source_address) = self.net.gateway4.map(subnet::health_check_address) else { return };
         for port in &self.net.ports {

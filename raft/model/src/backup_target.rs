@@ -1,10 +1,9 @@
 //! Backup targets: where scheduled backups are stored, when they are made, and how long they are retained.
 //!
-//! ```text
-//!  leader, user --Begin--> Series { current } + a hidden backup --owner uploads--> End --> Series { last, newest }
-//!                                                                   '--> the target, which lists its own backups
-//! ```
-//! The contents of a target can be read from the target alone, so that they can be restored after the cluster is lost.
+//! The leader or a user requests a backup with the command `Begin`, which records it as running in the volume's
+//! [`Series`]. The volume's owner uploads the backup to the target, and then proposes `End`, which records the result.
+//!
+//! A target holds its own list of backups, so that they can be restored after the cluster is lost.
 //! The cluster state records only progress and results. **Never stored here:** the backup encryption key and the
 //! credentials for an object store. The operator keeps them in files on the members.
 
@@ -75,7 +74,7 @@ pub struct Verified {
 /// The backups of one volume in one target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Series {
-    /// Identifies the series in the target: the id of the volume, or of the volume that it was moved from.
+    /// Identifies the series in the target. It is the volume's id or, if a move gave the volume a new id, its old id.
     pub id: VolumeId,
     /// Snapshot id of the backup in progress.
     #[serde(rename = "current")]
@@ -128,7 +127,7 @@ impl Series {
     }
 }
 
-/// State of a series as found in the target. Only the target shows which backups are damaged or were deleted.
+/// State of a series as found in the target. Damaged or deleted backups can be detected only there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contents {
     /// The value of [`Series::last_success_at`] when the target was read. A later backup makes this record outdated.
@@ -137,7 +136,7 @@ pub struct Contents {
     /// Time of the newest backup that is not known to be damaged.
     #[serde(rename = "last_good")]
     pub last_good_at: Option<Timestamp>,
-    /// Number of backups that are damaged, or build on one that is.
+    /// Number of backups that are damaged, or are incremental to a damaged backup.
     #[serde(rename = "damaged")]
     pub damaged_count: usize,
 }
@@ -231,7 +230,8 @@ impl ClusterState {
     /// Whether a backup is being sent to a target. Such a backup is hidden from users.
     pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
         let key = (backup.volume, backup.id);
-        // The backup of a storage volume may be part of an instance's backup, whose root volume then has the series.
+        // The backup of a storage volume may be part of an instance's backup. It is then tracked in the series of the
+        // instance's root volume.
         let (volume, id) = self.snapshot_group_root(key).unwrap_or(key);
         self.series_of(volume).any(|(_, series)| series.running_backup_id == Some(id))
     }
@@ -254,7 +254,8 @@ impl ClusterState {
         series.filter_map(|(_, series)| series.checked_contents).map(|contents| contents.damaged_count).sum()
     }
 
-    /// Returns the failed trial restores from a target. A success only supersedes a failure of the same series.
+    /// Returns the failed trial restores from a target. A failure is listed until a later trial restore of the same
+    /// series succeeds.
     pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
         let series = self.backup_series.iter().filter(|((_, target_name), _)| *target_name == target.name);
         let trials = series.filter_map(|(_, series)| series.last_trial_restore.as_ref());
@@ -272,7 +273,6 @@ impl ClusterState {
         let profiles = self.profiles.values().filter(|profile| names_target(&profile.config));
         let profiles =
             profiles.map(|profile| format!("/1.0/profiles/{}{}", profile.name, profile.project.query_suffix()));
-        // A volume holds its name as long as users see it.
         let volumes =
             self.volumes.values().filter(|volume| volume.is_not_being_deleted() && names_target(&volume.config));
         instances.chain(profiles).chain(volumes.map(crate::volume::CustomVolume::url)).collect()

@@ -1,7 +1,8 @@
 //! Enforces `restricted.snapshots` for every command that adds snapshots to a project.
 //!
-//! The API checks this before each proposal. Apply does not: a project keeps the snapshots that it had before they were
-//! blocked, and a recovery brings them back with the same commands.
+//! The API runs this check before each proposal. The state machine does not run it, because a project keeps the
+//! snapshots that it had before snapshots were blocked, and `basalt recover` must be able to recreate them with the
+//! same commands.
 
 use crate::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use crate::instance::Origin;
@@ -17,12 +18,12 @@ impl ClusterState {
         let project_and_advice = project_taking_snapshot(self, command)
             .map(|name| (name, ""))
             .or_else(|| Some((project_receiving_snapshots(self, command)?, copy_advice)));
-        let Some((name, alternative)) = project_and_advice else { return Ok(()) };
+        let Some((name, advice)) = project_and_advice else { return Ok(()) };
         let key = &RESTRICTED_SNAPSHOTS;
         if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
             let name = name.as_str();
             let remedy = remedy(key.name());
-            return Err(format!("{key}: project {name:?} does not allow snapshots; {remedy}{alternative}"));
+            return Err(format!("{key}: project {name:?} does not allow snapshots; {remedy}{advice}"));
         }
         Ok(())
     }
@@ -65,6 +66,7 @@ fn project_receiving_snapshots<'a>(state: &'a ClusterState, command: &'a Command
             )
         }
         Command::Volume(VolumeCommand::Create { volume, snapshots }) => {
+            // A copy that replaces its source is a move, which adds no snapshots if it is within one project.
             let stays_in_project = matches!(&volume.origin, volume::Origin::Copy(copy)
                 if copy.replaces_source && state.owning_project(copy.source) == Some(&volume.project));
             (&volume.project, if stays_in_project { 0 } else { snapshots.len() })

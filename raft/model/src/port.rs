@@ -1,5 +1,5 @@
-//! Ports through which services access the cluster. They are implemented by `basalt-raft` (the real one), by its
-//! `testing` module (same apply, no consensus) and by the simulation.
+//! Ports (traits) through which the API, the agent and the controllers access the cluster. They are implemented by
+//! `basalt-raft`, by its `testing` module, which applies commands without consensus, and by the simulation.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::{Applied, Command, NodeId, Rejected, StateView, Version};
 /// Reason why a command was not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Apply refused the command: nothing changed, on any replica.
+    /// The state machine refused the command: nothing changed, on any replica.
     #[error(transparent)]
     Rejected(#[from] Rejected),
     /// The command certainly did not enter the log: this member cannot reach a leader, or the leader has no quorum.
@@ -43,7 +43,8 @@ pub struct RaftStatus {
     /// Time since this member last heard from a leader with a quorum (on the leader: since the last quorum of
     /// acknowledgements).
     pub since_leader_contact: Option<Duration>,
-    /// Whether [`Cluster::view`] may return an old state: no leader, or silence for longer than an election timeout.
+    /// Whether [`Cluster::view`] may return an old state, because there is no leader, or the leader has been silent for
+    /// longer than an election timeout.
     pub is_view_stale: bool,
     /// Index of the last log entry known to this member.
     pub last_log_index: u64,
@@ -68,8 +69,8 @@ pub trait Cluster: Send + Sync + fmt::Debug {
     /// Waits until the local replica has applied something after `version`. Cancel-safe.
     async fn changed_since(&self, version: Version) -> StateView;
 
-    /// Like [`Cluster::changed_since`], but need not return for commands about single instances. These are by far the
-    /// most frequent, and each task that they wake delays them.
+    /// Like [`Cluster::changed_since`], but need not return for commands about single instances. Such commands are by
+    /// far the most frequent, and waking tasks that have no interest in them would increase their latency.
     async fn settings_changed_since(&self, version: Version) -> StateView {
         self.changed_since(version).await
     }

@@ -1,7 +1,7 @@
-//! The thread of the consensus engine.
+//! The dedicated thread for the tasks of the Raft implementation (the "consensus engine").
 //!
-//! A commit passes through half a dozen tasks. On one thread they wake each other without a system call, and a member
-//! whose other threads are busy still sends and answers heartbeats in time.
+//! Committing a log entry involves about six tasks. On one thread they wake each other without a system call. Also, a
+//! member whose other threads are busy still sends and answers heartbeats in time.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use tracing::debug;
 /// other members replace a leader that gets no CPU time.
 const NICE: i32 = -10;
 
-/// A runtime on a thread of its own. Dropping this ends the thread and its tasks.
+/// A Tokio runtime on a thread of its own. Dropping this value ends the thread and its tasks.
 #[derive(Debug)]
 pub(crate) struct EngineThread {
     handle: Handle,
@@ -33,7 +33,7 @@ impl EngineThread {
             match Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => {
                     drop(handle_sender.send(Ok(runtime.handle().clone())));
-                    // Nothing is ever sent: this ends when the sender is dropped.
+                    // Nothing is ever sent: `block_on` returns when `stop_sender` is dropped.
                     let _ = runtime.block_on(stop_receiver);
                 }
                 Err(error) => drop(handle_sender.send(Err(error))),

@@ -1,4 +1,4 @@
-//! The rejection that notifies a caller of its removal from the cluster.
+//! The gRPC error that tells a calling member that it has been removed from the cluster.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};

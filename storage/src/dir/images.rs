@@ -1,4 +1,5 @@
-//! The unpacked images of a dir pool.
+//! The unpacked images of a `dir` pool. An image is unpacked into a temporary directory, which is then renamed to
+//! `images/<fingerprint>`.
 
 use std::path::{Path, PathBuf};
 
@@ -66,6 +67,7 @@ impl Inner {
         Ok(Limits { max_bytes: bytes, ..Limits::default() })
     }
 
+    /// Syncs the unpacked image in `temp`, and renames it to `target`.
     fn store_image(&self, temp: &Path, target: &Path) -> Result<(), Error> {
         filesystem::sync(temp).map_err(|error| self.io_error("sync", error))?;
         if target.try_exists().map_err(|error| self.io_error("store", error))? {

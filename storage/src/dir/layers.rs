@@ -1,13 +1,14 @@
 //! Volumes and snapshots whose disk consists of [qcow2 layers](basalt_layers).
 //!
 //! ```text
-//! <volume or snapshot>/volume.json or snapshot.json   the stamp, which says that it has layers
-//!                      layers/                        the chain
-//!                      files/                         all that a raw volume has beside its disk
+//! <volume or snapshot>/volume.json or snapshot.json   the stamp, which marks the directory as layered
+//!                      layers/                        the files of the backing chain, and their list
+//!                      files/                         the files that a raw volume has, except its disk
 //! ```
-//! Only the stamp marks a directory as layered. External content arrives raw and is then moved to `files`, so only
-//! files that this module has created are opened as qcow2. Readers get the raw disk from a FUSE export. A layer is
-//! frozen (read-only) once another layer is on top of it. A list in `layers` names the layers of the chain.
+//! A raw volume has its disk in one raw file. Imported content always arrives as a raw volume, whose files are then
+//! moved to `files`. Since only the stamp marks a directory as layered, untrusted files are never opened as qcow2.
+//! Readers get the raw disk from a FUSE export. A layer is frozen (read-only) once another layer is on top of it, and
+//! is "listed" while the list in `layers` names it as a part of the chain.
 //!
 //! **Failure.** A layer's file is created before the layer is listed, and is removed only when the layer is neither
 //! listed nor open in QEMU. Each operation first completes any interrupted operation. All functions do blocking I/O.
@@ -35,7 +36,7 @@ const FILES_DIRECTORY: &str = "files";
 /// Subclusters of 4 KiB keep scattered writes from allocating whole clusters.
 const QCOW2_OPTIONS: &str = "extended_l2=on,cluster_size=128k";
 
-/// The directory of a complete volume or snapshot.
+/// The directory that holds one state of a complete volume: its current content, or a snapshot.
 #[derive(Debug)]
 pub(super) struct StateDirectory {
     pub(super) directory: PathBuf,
@@ -58,6 +59,8 @@ impl Inner {
         Chain::read(&directory.join(LAYERS_DIRECTORY)).map_err(|error| self.io_error("read layers", error))
     }
 
+    /// Returns the paths with which a VM uses the layered volume in `directory`. In the result, `state_directory` is
+    /// for the small files of the VM's engine, such as its NVRAM.
     pub(super) fn attach_layers(&self, directory: &Path) -> Result<Attached, Error> {
         let Chain { directory: disk, top, .. } = self.read_chain(directory)?;
         let state_directory = disk::ensure_state_directory(&directory.join(FILES_DIRECTORY))
@@ -79,19 +82,21 @@ impl Inner {
         let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower_layers: Vec::new(), top: base };
         let fill_directory = || {
             make_layout(directory)?;
+            let excluded_files = [&STAMPS[..], &[DISK_FILE]].concat();
             self.capabilities.tree_operations.copy(
                 &image,
                 &directory.join(FILES_DIRECTORY),
-                &[&STAMPS[..], &[DISK_FILE]].concat(),
+                &excluded_files,
                 &mut |_| {},
             )?;
             std::fs::hard_link(image.join(DISK_FILE), chain.path(&base))
         };
         fill_directory().map_err(|error| self.io_error("fill volume", error))?;
-        self.push_empty_layer(chain, size, true).map(drop)
+        let is_unused = true;
+        self.push_empty_layer(chain, size, is_unused).map(drop)
     }
 
-    /// Turns a raw volume under construction into one whose only layer is its disk.
+    /// Turns a raw volume under construction into a layered volume, whose only layer is the raw disk file.
     pub(super) fn convert_to_layers(&self, directory: &Path) -> Result<(), Error> {
         let convert_to_layers = || {
             let metadata = std::fs::symlink_metadata(directory.join(DISK_FILE))?;
@@ -131,11 +136,14 @@ impl Inner {
         move_result.map(|()| true).map_err(|error| self.io_error("prepare refresh", error))
     }
 
-    /// Gives a new volume that has only frozen layers its top layer. `origin` is named in errors.
+    /// Adds a writable top layer to a new volume that has only frozen layers. `origin` describes what the volume was
+    /// created from, for error messages.
     pub(super) fn add_top_layer(&self, directory: &Path, size: Option<u64>, origin: &str) -> Result<(), Error> {
         let chain = self.read_chain(directory)?;
-        let size = disk::new_size(chain.top.virtual_size, size, 0, origin)?;
-        self.push_empty_layer(chain, size, true).map(drop)
+        let min_size = 0;
+        let size = disk::new_size(chain.top.virtual_size, size, min_size, origin)?;
+        let is_unused = true;
+        self.push_empty_layer(chain, size, is_unused).map(drop)
     }
 
     /// Copies a layered volume or snapshot to the new directory `to`: as hard links to frozen layers if `layered` is
@@ -163,7 +171,8 @@ impl Inner {
             drop(guard);
             return self.copy_without_stamp(&from.join(FILES_DIRECTORY), &to.join(FILES_DIRECTORY), on_copied);
         }
-        let export = self.export_chain(&chain, false)?;
+        let writable = false;
+        let export = self.export_chain(&chain, writable)?;
         drop(guard);
         self.copy_without_stamp(&from.join(FILES_DIRECTORY), to, on_copied)?;
         copy_file(&export.file, &to.join(DISK_FILE), chain.top.virtual_size).map_err(io_error)?;
@@ -175,25 +184,27 @@ impl Inner {
     pub(super) fn view_layers(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let is_being_written =
             |chain: &Chain| Ok::<_, Error>(point == Point::Now && self.has_writer(chain, &chain.layers())?);
-        // Each export of a running guest's disk adds a layer, so merge first. A concurrent merge may make this check
-        // fail, so the check is repeated under the lock.
+        // Each export of a running guest's disk adds a layer, so merge layers first to keep the chain short. Without
+        // the lock, a concurrent merge may cause an error here. The error is ignored, and the check is repeated below.
         if self.read_chain(&self.volume_path(id)).and_then(|chain| is_being_written(&chain)).unwrap_or(false) {
             self.merge_layers(id);
         }
         let _guard = self.chain_locks.lock(id);
         let directory = self.find_state_directory(id, point)?.directory;
         let mut chain = self.read_chain(&directory)?;
-        // Freeze an open layer, whose metadata is partly in QEMU's memory. Otherwise write nothing, as the pool may be
-        // full.
+        // A layer that QEMU has open for writing must be frozen, because its metadata is partly in QEMU's memory. Other
+        // chains are exported as they are: freezing creates a file, which would fail in a full pool.
         if is_being_written(&chain)? {
             chain = self.freeze_layers(id)?;
         }
-        let export = self.export_chain(&chain, false)?;
+        let writable = false;
+        let export = self.export_chain(&chain, writable)?;
         let disk = export.path();
-        Ok(TreeView::new(directory.join(FILES_DIRECTORY), None, Some(Box::new(export))).with_device(disk))
+        let id_map = None;
+        Ok(TreeView::new(directory.join(FILES_DIRECTORY), id_map, Some(Box::new(export))).with_device(disk))
     }
 
-    /// Grows a disk by a larger top layer, which takes effect atomically.
+    /// Grows a disk atomically, by adding a top layer with a larger virtual size.
     pub(super) fn grow_layers(&self, id: VolumeId, size: u64) -> Result<(), Error> {
         let _guard = self.chain_locks.lock(id);
         let size = disk::aligned_size(size);
@@ -208,7 +219,7 @@ impl Inner {
         if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
             return Err(guest_suspended_error(id));
         }
-        // A running guest moves its backup partition table itself.
+        // The backup GPT must move to the new end of the disk. A running guest has to move it itself.
         let is_unused = !self.has_writer(&chain, &[chain.top])?;
         self.switch_guest(id, &self.push_empty_layer(chain, size, is_unused)?).map(drop)
     }
@@ -237,7 +248,8 @@ impl Inner {
         }
         if self.has_writer(&chain, &[chain.top])? || !chain.has_empty_top().map_err(io_error)? {
             let size = chain.top.virtual_size;
-            chain = self.push_empty_layer(chain, size, false)?;
+            let is_unused = false;
+            chain = self.push_empty_layer(chain, size, is_unused)?;
             if self.switch_guest(id, &chain)? == LayerSwitch::Suspended {
                 return Err(guest_suspended_error(id));
             }
@@ -251,7 +263,8 @@ impl Inner {
         let new_chain = Chain { lower_layers: chain.layers(), top: Layer::new(Format::Qcow2, size), ..chain };
         self.create_top_file(&new_chain)?;
         if is_unused && size > chain.top.virtual_size {
-            let export = self.export_chain(&new_chain, true)?;
+            let writable = true;
+            let export = self.export_chain(&new_chain, writable)?;
             let extend_result = disk::extend_partition_table(&export.file, size)
                 .and_then(|()| Handle::current().block_on(export.close()));
             extend_result.map_err(|error| self.io_error("extend partition table", error))?;

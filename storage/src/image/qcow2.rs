@@ -21,7 +21,7 @@ use crate::Error;
 
 /// Number of bytes of a file that are checked.
 pub(super) const HEADER_BYTES: usize = 104;
-/// Largest file of common file systems, hence the largest disk that can be unpacked.
+/// Maximum file size on common file systems, and hence the size of the largest disk that can be unpacked.
 const MAX_SIZE: u64 = 16 << 40;
 
 const PROGRAM: &str = "qemu-img";
@@ -30,6 +30,16 @@ const UNPACK_DEADLINE: Duration = Duration::from_secs(3600);
 const PACK_DEADLINE: Duration = Duration::from_secs(4 * 3600);
 /// Limit of the address space of `qemu-img`, in bytes.
 const MEMORY_LIMIT: u64 = 4 << 30;
+
+/// Byte offsets of the header's fields, which are big-endian.
+const VERSION_FIELD: usize = 4;
+const BACKING_FILE_OFFSET_FIELD: usize = 8;
+const SIZE_FIELD: usize = 24;
+const ENCRYPTION_FIELD: usize = 32;
+const L1_ENTRY_COUNT_FIELD: usize = 36;
+const L1_TABLE_OFFSET_FIELD: usize = 40;
+const INCOMPATIBLE_FEATURES_FIELD: usize = 72;
+const L1_ENTRY_BYTES: u64 = 8;
 
 /// Bits of the header's `incompatible_features` field. A reader must not open a file with a bit that it does not know.
 const DIRTY: u64 = 1 << 0;
@@ -52,15 +62,20 @@ impl Header {
             |offset: usize| bytes.get(offset..).and_then(|rest| rest.first_chunk()).map(|b| u32::from_be_bytes(*b));
         let read_u64 =
             |offset: usize| bytes.get(offset..).and_then(|rest| rest.first_chunk()).map(|b| u64::from_be_bytes(*b));
-        let (Some(version), Some(backing_file_offset), Some(size), Some(encryption), Some(features)) =
-            (read_u32(4), read_u64(8), read_u64(24), read_u32(32), read_u64(72))
-        else {
+        let (Some(version), Some(backing_file_offset), Some(size), Some(encryption), Some(features)) = (
+            read_u32(VERSION_FIELD),
+            read_u64(BACKING_FILE_OFFSET_FIELD),
+            read_u64(SIZE_FIELD),
+            read_u32(ENCRYPTION_FIELD),
+            read_u64(INCOMPATIBLE_FEATURES_FIELD),
+        ) else {
             return Err("is cut off");
         };
         // Check that the L1 table is within the file. Data beyond the end reads as zeros, so `qemu-img` would treat a
         // truncated file as an empty disk.
-        let l1_table_end =
-            read_u64(40).zip(read_u32(36)).and_then(|(offset, entries)| offset.checked_add(u64::from(entries) * 8));
+        let l1_table_end = read_u64(L1_TABLE_OFFSET_FIELD)
+            .zip(read_u32(L1_ENTRY_COUNT_FIELD))
+            .and_then(|(offset, entries)| offset.checked_add(u64::from(entries) * L1_ENTRY_BYTES));
         // The header of version 2 ends before the features.
         let features = if version == 2 { 0 } else { features };
         if !bytes.starts_with(b"QFI\xfb") {
@@ -125,7 +140,7 @@ pub(super) async fn unpack(
     };
     let measurement: MeasureOutput = serde_json::from_slice(&output.stdout)
         .map_err(|error| Error::io("image", "measure disk", io::Error::from(error)))?;
-    // The disk counts as one archive entry of that size.
+    // For the image's limits, the disk counts as one archive entry with the measured size.
     rules.count_entry(measurement.required).map_err(error::refusal_error)?;
     match runner.run(convert_command(source, target, header.virtual_size)).await {
         Ok(_) => Ok(()),
@@ -162,7 +177,8 @@ fn convert_command(source: &Path, target: &Path, size: u64) -> Invocation {
         .args([source.to_string_lossy(), target.to_string_lossy()])
 }
 
-/// Runs `qemu-img` with limits for processor time, memory and the length of its output.
+/// Returns a command that runs `qemu-img` with limits for CPU time, memory and the size of its output file. `u64::MAX`
+/// means that the size is unlimited.
 fn limited_command(deadline: Duration, max_output_bytes: u64) -> Invocation {
     let max_output_bytes =
         if max_output_bytes == u64::MAX { "unlimited".to_owned() } else { max_output_bytes.to_string() };
@@ -226,6 +242,7 @@ mod tests {
     use super::*;
     use crate::ErrorKind;
 
+    /// Returns a valid version 3 header for a disk of 16 MiB, overwritten with the bytes in `fields` at their offsets.
     fn header(fields: &[(usize, &[u8])]) -> Vec<u8> {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
@@ -238,49 +255,55 @@ mod tests {
 
     #[test]
     fn only_self_contained_disks() {
-        assert_eq!(Header::read(&header(&[]), 200), Ok(Header { virtual_size: 1 << 24 }));
-        assert!(Header::read(&header(&[(79, &[0b11001])]), 200).is_ok());
-        assert!(Header::read(&header(&[(7, &[2]), (79, &[4])]), 200).is_ok(), "version 2 has no features");
-        let bad: [(usize, &[u8]); 10] = [
-            (0, b"x"),
-            (7, &[4]),
-            (15, &[104]),
-            (24, &[1]),
-            (28, &[0]),
-            (35, &[2]),
-            (79, &[2]),
-            (79, &[4]),
-            (72, &[1]),
-            (46, &[1]),
+        let file_length = 200;
+        assert_eq!(Header::read(&header(&[]), file_length), Ok(Header { virtual_size: 1 << 24 }));
+        // Byte 7 is the lowest byte of the version, and byte 79 that of the incompatible features.
+        assert!(Header::read(&header(&[(79, &[0b11001])]), file_length).is_ok());
+        assert!(Header::read(&header(&[(7, &[2]), (79, &[4])]), file_length).is_ok(), "version 2 has no features");
+        let invalid_fields: [(usize, &[u8]); 10] = [
+            (0, b"x"),    // wrong magic number
+            (7, &[4]),    // version 4
+            (15, &[104]), // a backing file
+            (24, &[1]),   // a size above `MAX_SIZE`
+            (28, &[0]),   // a size of zero
+            (35, &[2]),   // encrypted
+            (79, &[2]),   // `CORRUPT`
+            (79, &[4]),   // `DATA_FILE`
+            (72, &[1]),   // an unknown feature
+            (46, &[1]),   // an L1 table beyond the end of the file
         ];
-        for (at, value) in bad {
-            assert!(Header::read(&header(&[(at, value)]), 200).is_err(), "{at}");
+        for (at, value) in invalid_fields {
+            assert!(Header::read(&header(&[(at, value)]), file_length).is_err(), "{at}");
         }
-        assert!(Header::read(&header(&[])[..60], 200).is_err());
+        assert!(Header::read(&header(&[])[..60], file_length).is_err());
     }
 
     #[tokio::test]
     async fn images_are_not_blamed_for_the_host() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let fault = async |status: i32, stderr: &str| {
+        let error_kind = async |status: i32, stderr: &str| {
             let program = "prlimit".into();
             let args = Vec::new();
             let status = ExitStatus::from_raw(status);
             let error = ExecError::Failed { program, args, status, stderr: stderr.into() };
             classify_failure(file.path(), "unpack disk", error).await.kind()
         };
+        // A raw wait status has the exit code in its second byte, and the signal in its first.
         let failed = 1 << 8;
-        assert_eq!(fault(failed, "error while reading at byte 0: Input/output error").await, ErrorKind::Invalid);
-        assert_eq!(fault(failed, "error while writing at byte 0: Input/output error").await, ErrorKind::Host);
-        assert_eq!(fault(failed, "error while writing at byte 0: Disk quota exceeded").await, ErrorKind::NoSpace);
-        assert_eq!(fault(failed, "error while writing at byte 0: No space left on device").await, ErrorKind::NoSpace);
-        assert_eq!(fault(NOT_FOUND_EXIT_CODE << 8, "").await, ErrorKind::Unsupported);
-        assert_eq!(fault(Signal::KILL.as_raw(), "").await, ErrorKind::Host, "no memory was left");
+        assert_eq!(error_kind(failed, "error while reading at byte 0: Input/output error").await, ErrorKind::Invalid);
+        assert_eq!(error_kind(failed, "error while writing at byte 0: Input/output error").await, ErrorKind::Host);
+        assert_eq!(error_kind(failed, "error while writing at byte 0: Disk quota exceeded").await, ErrorKind::NoSpace);
+        assert_eq!(
+            error_kind(failed, "error while writing at byte 0: No space left on device").await,
+            ErrorKind::NoSpace
+        );
+        assert_eq!(error_kind(NOT_FOUND_EXIT_CODE << 8, "").await, ErrorKind::Unsupported);
+        assert_eq!(error_kind(Signal::KILL.as_raw(), "").await, ErrorKind::Host, "no memory was left");
         for signal in [Signal::XCPU, Signal::XFSZ, Signal::ABORT] {
-            assert_eq!(fault(signal.as_raw(), "").await, ErrorKind::Invalid);
+            assert_eq!(error_kind(signal.as_raw(), "").await, ErrorKind::Invalid);
         }
         std::fs::remove_file(file.path()).unwrap();
-        let unreadable = fault(failed, "error while reading at byte 0: Input/output error").await;
+        let unreadable = error_kind(failed, "error while reading at byte 0: Input/output error").await;
         assert_eq!(unreadable, ErrorKind::Host, "the host cannot read it either");
     }
 }

@@ -1,4 +1,4 @@
-//! Completes the names of objects, with the remote that they are in.
+//! Shell completion for the names of objects, which may have the form `REMOTE:NAME`.
 
 use std::ffi::OsStr;
 
@@ -20,7 +20,7 @@ const CLUSTERS: &str = "clusters";
 /// Pseudo-collection, not in the API: all remotes, including image servers.
 const REMOTES: &str = "remotes";
 
-/// Arguments that name the same kind of object in every command, and its collection in the API.
+/// IDs of the arguments that name the same kind of object in every command, each with the API collection of that kind.
 const ARGUMENT_COLLECTIONS: &[(&str, &str)] = &[
     ("backup_target", "backup-targets"),
     ("instance", INSTANCES),
@@ -117,7 +117,7 @@ const CREATING_COMMANDS: [&str; 4] = ["create", "token", "launch", "remote add"]
 /// name, such as `storage volume copy`.
 pub(super) fn add_name_completion(command: Command, command_path: &str) -> Command {
     let is_guest_path = command_path.starts_with("file ");
-    // `file create` does not count: a new file is in an existing instance.
+    // `file create` is excluded, because its argument begins with the name of an existing instance.
     let creates_object = !is_guest_path && CREATING_COMMANDS.iter().any(|name| command_path.ends_with(*name));
     let command_collection = COMMAND_COLLECTIONS.iter().find(|(command_name, _)| {
         command_path == *command_name || command_path.starts_with(&format!("{command_name} "))
@@ -166,12 +166,14 @@ impl ValueCompleter for NameCompleter {
         let Some(typed_text) = current_word.to_str() else { return Vec::new() };
         let remotes = Conf::new(&Environment::read()).remotes().unwrap_or_default();
         if [CLUSTERS, REMOTES].contains(&self.collection) {
-            let remote_names = remotes.names(self.collection == REMOTES).into_iter();
+            let with_image_servers = self.collection == REMOTES;
+            let remote_names = remotes.names(with_image_servers).into_iter();
             return remote_names.filter(|name| name.starts_with(typed_text)).map(CompletionCandidate::new).collect();
         }
         let words = super::typed_words();
-        // `LastWord::ObjectName` is an object's name, which may begin with `REMOTE:`. `LastWord::NotAName` is any other
-        // word, and holds the remote of the preceding names.
+        // The last word is the one being completed. `LastWord::ObjectName` means that it names the command's object,
+        // and so may begin with `REMOTE:`. Any other word is `LastWord::NotAName`, which holds the remote that earlier
+        // arguments have named, if any.
         let last_word = target::classify_last_word(&Cli::command(), &words);
         // A new instance may be made from an image of another cluster.
         let is_source_image = self.collection == IMAGES && last_word != LastWord::ObjectName;
@@ -193,8 +195,9 @@ impl ValueCompleter for NameCompleter {
             names.into_iter().map(|name| format!("{remote_prefix}{name}{suffix}")).collect();
         if allows_remote && typed_remote.is_none() {
             let default_remote = remotes.default_remote.as_deref().unwrap_or(LOCAL);
+            let with_image_servers = is_source_image;
             let other_remotes = remotes
-                .names(is_source_image)
+                .names(with_image_servers)
                 .into_iter()
                 .filter(|name| *name != default_remote && name.starts_with(typed_text));
             candidates.extend(other_remotes.map(|name| format!("{name}:")));

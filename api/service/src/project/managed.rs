@@ -1,14 +1,14 @@
-//! Checks the configuration that a project manager may give a project. A project manager controls all restricted
-//! projects, so any setting that lets such a project reach the host or the default project would make the manager an
-//! administrator.
+//! Checks the configuration that a project manager may give a project. A project manager is a user who may create and
+//! control all restricted projects, but is not an administrator. Any setting that lets such a project reach the host or
+//! the default project would give the manager the power of an administrator.
 
 use basalt_model::keys::{self, project};
 use basalt_types::Map;
 
 use crate::error::Error;
 
-/// Restrictions whose values all keep the project confined. A project manager can only tighten any other restriction,
-/// including a future one.
+/// Restrictions (`restricted.*` keys) that keep the project confined, whatever their value. Every other restriction,
+/// including any that is added in the future, may only be tightened by a project manager.
 const SAFE_RESTRICTIONS: [&str; 12] = [
     project::RESTRICTED_BACKUPS.name(),
     project::RESTRICTED_BACKUPS_TARGETS.name(),
@@ -49,8 +49,8 @@ pub(super) fn check_manager_config(requested_config: &Map, current_config: &Map)
         let value = requested_config.get(*key).map_or(default, String::as_str);
         requested_config.get(*key) != current_config.get(*key) && !RESTRICTIVE_VALUES.contains(&value)
     };
-    // If the project may use any interface, only the list of networks keeps it from those of the host, so that list is
-    // not safe to change.
+    // With `restricted.devices.nic=allow`, only the list in `restricted.networks.access` keeps the project away from
+    // the host's network interfaces, so the manager must not change that list.
     let safe_networks_key = (project::RESTRICTED_DEVICES_NIC.of(requested_config) != "allow")
         .then_some(project::RESTRICTED_NETWORKS_ACCESS.name());
     let is_safe = |key: &str| SAFE_RESTRICTIONS.contains(&key) || safe_networks_key == Some(key);

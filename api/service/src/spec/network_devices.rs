@@ -1,5 +1,6 @@
-//! Refuses proxies that would take a port of the cluster or of a network, and interface addresses that would have no
-//! effect. The helper functions return a refusal as the offending key and the message.
+//! Refuses proxy devices that would listen on a TCP or UDP port that the cluster, a network forward, a load balancer or
+//! another proxy uses. Also refuses fixed addresses of NIC devices that would have no effect. The helper functions
+//! return a refusal as the offending key and the message.
 
 use basalt_model::device::{self, Device, Nic, Parent, Proxy, Side};
 use basalt_model::keys::{nic, proxy};
@@ -72,7 +73,8 @@ fn forwarded_port_conflict(
     Some((proxy::LISTEN.name(), format!("{conflict}: choose another port or address")))
 }
 
-/// Returns the refusal of a fixed address on an unmanaged bridge. Only a filter or a proxy with NAT can use one there.
+/// Returns the refusal of a fixed address on an unmanaged bridge. Basalt assigns no addresses there, so the
+/// address has an effect only with IP filtering, or with a proxy device that uses NAT.
 fn ineffective_address(state: &ClusterState, device: &Nic, all_devices: &Devices) -> Option<(&'static str, String)> {
     let Parent::Bridge(bridge) = &device.parent else { return None };
     let is_managed =

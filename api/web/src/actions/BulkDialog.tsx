@@ -1,4 +1,5 @@
-// The dialog that applies one action to all selected rows of a table.
+// The dialog that applies one action to all selected rows of a table. A target is an object that the action is applied
+// to, such as an instance.
 import { useEffect, useRef, useState } from "react";
 import { hasStatus, refreshQueries } from "../api";
 import { Button, Command, count, Dialog, messageOf, notify, Status, Table, type Tone, withoutFalsy } from "../ui";
@@ -11,11 +12,16 @@ import { execute, type OfferedAction, useAvailability } from "./run";
  * Maximum number of concurrent requests. A browser opens six connections per server, and the page needs some of them.
  */
 const MAX_PARALLEL_REQUESTS = 4;
+const HTTP_TOO_MANY_REQUESTS = 429;
+const RETRY_DELAY_MS = 1000;
+const RENDER_INTERVAL_MS = 150;
+const MAX_FAILURES_IN_NOTIFICATION = 10;
 
 /** One target and the progress of the action on it. */
 interface Row<T> {
   id: string;
   target: T;
+  /** The colour of the result, which also encodes the state: `neutral` is waiting, and `warning` is skipped. */
   tone: Tone;
   result: string;
 }
@@ -33,9 +39,10 @@ async function runAll<T>(action: Action<T>, rows: Row<T>[], input: Input, isStop
       await execute(action, row.target, inputOf(action, row.target, input), { onOperation: onAccepted });
       Object.assign(row, { tone: "good", result: "Done" });
     } catch (error) {
-      if (!hasStatus(error, 429)) return void Object.assign(row, { tone: "bad", result: messageOf(error) });
+      const shouldRetry = hasStatus(error, HTTP_TOO_MANY_REQUESTS);
+      if (!shouldRetry) return void Object.assign(row, { tone: "bad", result: messageOf(error) });
       Object.assign(row, { tone: "neutral", result: "Waiting" });
-      await new Promise((resolve) => setTimeout(resolve, 1000));
+      await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
       return runRow(row, onAccepted);
     }
   };
@@ -69,6 +76,7 @@ function useBulk<T extends Target>(action: OfferedAction<T>, targets: T[]) {
   });
   const [rows, setRows] = useState(allRows);
   const [phase, setPhase] = useState<"ready" | "running" | "ended">("ready");
+  // `stopped`: the user has skipped the remaining rows. `closed`: the dialog is closed, but the run continues.
   const flags = useRef({ stopped: false, closed: false }).current;
   useEffect(
     () => () => {
@@ -79,14 +87,15 @@ function useBulk<T extends Target>(action: OfferedAction<T>, targets: T[]) {
   const run = async (input: Input) => {
     setPhase("running");
     // `runAll` mutates the rows. Rendering at a fixed interval keeps the cost independent of the number of updates.
-    const timer = setInterval(() => setRows([...allRows]), 150);
+    const timer = setInterval(() => setRows([...allRows]), RENDER_INTERVAL_MS);
     await runAll(action, eligibleRows, input, () => flags.stopped);
     clearInterval(timer);
     setRows([...allRows].sort((a, b) => Number(b.tone === "bad") - Number(a.tone === "bad")));
     setPhase("ended");
     refreshQueries();
     const failures = eligibleRows.filter((row) => row.tone === "bad").map((row) => `${row.target.name}: ${row.result}`);
-    if (flags.closed) notify(`${action.label}: ${summarize(eligibleRows)}`, failures.slice(0, 10).join("\n"));
+    const failureText = failures.slice(0, MAX_FAILURES_IN_NOTIFICATION).join("\n");
+    if (flags.closed) notify(`${action.label}: ${summarize(eligibleRows)}`, failureText);
   };
   return {
     rows,
@@ -120,15 +129,17 @@ export function BulkDialog<T extends Target>({
   const inputFor = (target: T) => inputOf(action, target, changes);
   const firstTarget = eligibleRows[0]?.target;
   const confirmations = withoutFalsy(eligibleRows.map(({ target }) => action.confirm?.(target, inputFor(target))));
+  // Show the warning text of the first target, with the data that would be `lost` on any of the targets.
   const confirmation = confirmations[0] && {
     ...confirmations[0],
     lost: [...new Set(confirmations.flatMap(({ lost }) => lost ?? []))],
   };
+  // If any target requires a typed confirmation, the user must type the action and the count, such as "delete 3".
   const typedConfirmation = useTypedConfirmation(
     confirmations.some((confirmation) => confirmation.typed) && `${action.label.toLowerCase()} ${eligibleRows.length}`,
   );
   const availability = useAvailability();
-  const disabled = firstTarget
+  const disabledReason = firstTarget
     ? (availability(action, firstTarget).blocked ?? typedConfirmation.disabledReason)
     : "It applies to none of these";
   const changeInput = (input: Input) => {
@@ -145,7 +156,7 @@ export function BulkDialog<T extends Target>({
       {phase === "running" && <Button onPress={stop}>Skip the rest</Button>}
       <Button onPress={onClose}>{{ ready: "Cancel", running: "Continue in background", ended: "Close" }[phase]}</Button>
       {phase === "ready" && (
-        <Button submit variant={action.danger ? "danger" : "primary"} disabled={disabled}>
+        <Button submit variant={action.danger ? "danger" : "primary"} disabled={disabledReason}>
           {action.label}
         </Button>
       )}
@@ -159,7 +170,7 @@ export function BulkDialog<T extends Target>({
       wide
       onClose={onClose}
       buttons={buttons}
-      onSubmit={() => phase === "ready" && !disabled && run(changes)}
+      onSubmit={() => phase === "ready" && !disabledReason && run(changes)}
       foot={commands && <Command text={commands} />}
     >
       {phase === "ready" && firstTarget && (

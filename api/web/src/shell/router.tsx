@@ -9,7 +9,10 @@ import { Crashed, Forbidden, NotFound } from "./Problems";
 import { useProject } from "./project";
 import { type LoginPage, Session } from "./Session";
 
-/** Wraps a page in the checks of its API extension, its permission and the selected project. */
+/**
+ * Wraps a page so that it is shown only if the server has the API extension that the page requires, and the user has
+ * the page's permission and may view the selected project.
+ */
 function guardedPage(route: PageRoute): () => React.ReactNode {
   const Content = lazy(route.load);
   return function Guarded() {
@@ -56,6 +59,7 @@ export function createConsole(areas: Area[], Login: LoginPage) {
       </Session>
     ),
   });
+  // `Frame` adds the top bar and the side bar. Pages marked `bare`, such as a terminal in its own window, have neither.
   const framedLayout = createRoute({
     getParentRoute: () => root,
     id: "framed",
@@ -89,6 +93,7 @@ export function createConsole(areas: Area[], Login: LoginPage) {
       );
   const fallbackRoutes = [
     createRoute({ getParentRoute: () => framedLayout, path: "/", component: () => <Start /> }),
+    // The path `$` matches every URL that no other route matches.
     createRoute({ getParentRoute: () => framedLayout, path: "$", component: NotFound }),
   ];
   return createRouter({
@@ -99,7 +104,7 @@ export function createConsole(areas: Area[], Login: LoginPage) {
     history,
     basepath: BASE_PATH,
     defaultErrorComponent: Crashed,
-    // Parameters are text; by default, the router would read them as JSON.
+    // Query parameters are text; by default, the router would read them as JSON.
     parseSearch: (search) => Object.fromEntries(new URLSearchParams(search)),
     stringifySearch: (search) => `?${new URLSearchParams(search)}`.replace(/\?$/, ""),
   });

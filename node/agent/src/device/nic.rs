@@ -1,4 +1,5 @@
-//! Network interfaces.
+//! Builds the network interfaces of a guest from its NIC devices. Generated values, such as MAC addresses and interface
+//! names, are collected in `VolatileChanges`, and are then stored in the instance's `volatile.*` keys.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,8 +32,9 @@ pub(crate) fn host_interface_name(id: InstanceId, device: &str) -> String {
     format!("{HOST_INTERFACE_PREFIX}{hex}")
 }
 
-/// Returns the name inside the guest of each interface, by device: the configured one, else the one it had before, else
-/// the first free one. A running guest must not see an interface renamed because another one is gone.
+/// Returns the name that each interface has inside the guest, by device name. It is the configured name, or else the
+/// name that the interface had before, or else the first free `ethN`. Previous names are kept so that removing one
+/// interface does not rename another in a running guest.
 pub(crate) fn assign_guest_names(
     devices: &[(String, Device)],
     volatile_changes: &mut VolatileChanges<'_>,
@@ -67,9 +69,9 @@ pub(crate) fn assign_guest_names(
     names
 }
 
-/// Removes from `devices` each interface whose configured name is the generated name of another interface, which the
-/// running instance would briefly lose. The next start generates a different name. Returns the removed devices, each
-/// with the reason.
+/// Removes from `devices` each interface whose configured name is the generated name of another interface. To free the
+/// name, the running guest would have to lose that other interface briefly. The conflict ends at the next start, which
+/// generates a different name for the other interface. Returns the removed devices, each with the reason.
 pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
     let generated_name = |(device, parsed_device): &(String, Device)| {
         let name = instance.spec.config.get(&keys::guest_name_key(device))?;
@@ -89,7 +91,7 @@ pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instanc
     conflicts
 }
 
-/// Builds one interface, called `name_in_guest` in the guest.
+/// Builds the interface of the device `name`. The interface is called `name_in_guest` in the guest.
 pub(super) async fn build(
     ctx: &Context,
     view: &StateView,
@@ -128,7 +130,7 @@ pub(super) async fn build(
     let key = keys::hwaddr_key(name);
     let mac = match nic.mac {
         Some(mac) => mac,
-        // These types use the MAC address of the host's interface.
+        // These types use the MAC address of the host's interface, so the zeros are only a placeholder.
         None if matches!(nic.parent, Parent::Ipvlan(_) | Parent::Physical(_)) => Mac([0; 6]),
         None => volatile_changes
             .get_or_generate(&key, || generate_mac(view).to_string())
@@ -144,7 +146,8 @@ pub(super) async fn build(
 }
 
 /// Returns the MTU of a VM's interface on a bridge that spans the cluster, unless it is 1500. Containers inherit the
-/// bridge's MTU. An attached tap keeps its MTU, because a change would make the VM's interface be replaced.
+/// bridge's MTU. If the tap device is already attached to the bridge, its current MTU is returned, because a
+/// different MTU would cause the running VM's interface to be replaced.
 fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -> Option<u32> {
     const DEFAULT_MTU: u32 = 1500;
     let network = view.network_of_nic(&instance.project, nic)?;
@@ -159,7 +162,8 @@ fn vm_mtu(view: &StateView, instance: &Instance, nic: &device::Nic, tap: &str) -
     };
     let tap_mtu = tap_mtu.as_deref().map(str::trim);
     let bridge_mtu = network.config_value(bridge::BRIDGE_MTU.name());
-    // The bridge may have spanned the cluster when the VM started.
+    // A local bridge may have spanned the cluster when the VM started. The tap then still has the bridge's MTU, which
+    // must be kept.
     let mtu = if network.spans_cluster() {
         tap_mtu.or(bridge_mtu)
     } else if tap_mtu == bridge_mtu {
@@ -220,7 +224,8 @@ mod tests {
             "although eth0 is free"
         );
         assert!(volatile_changes.into_changes().is_empty());
-        // Another device was given that name since. A running instance does not lose the first one for it.
+        // Device `a` is configured with the name `eth2`, which was generated for `b`. At a start, `b` gets another
+        // name. In a running guest, `b` keeps its name and `a` is refused.
         let mut named = vec![(a, nic(Some("eth2"))), (b, nic(None))];
         assert_eq!(
             assign_guest_names(&named, &mut VolatileChanges::new(&instance)),

@@ -1,8 +1,8 @@
 //! Shutdown of the host: guests stop cleanly before the system ends their processes.
 //!
-//! The cluster is not notified of these stops, only that no other member should take over. The guests still count as
-//! running, so the agent restarts them after boot. Call [`stop_guests`] only after all tasks of the agent have ended:
-//! they would restart the guests, or report them as stopped.
+//! The cluster is not notified of these stops. It is told only that no other member should take over the instances. The
+//! guests still count as running, so the agent restarts them after boot. Call [`stop_guests`] only after all tasks of
+//! the agent have ended: the tasks would restart the guests, or report them as stopped.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -53,12 +53,14 @@ pub async fn host_is_stopping(runner: &dyn CommandRunner) -> bool {
 /// An instance is "guarded" if the lease guard process kills its guest when the member's lease ends.
 pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_dir: &Path) {
     let release = async {
-        // Wait for both tasks: otherwise their last proposal could take effect after the guard process has exited.
+        // Wait until both tasks have ended, which releases their entries in the shutdown gate. Otherwise a last
+        // proposal of theirs could mark an instance as guarded after the guard process has exited.
         shutdown.gate().wait_until_released(REPORT_TASK).await;
         shutdown.gate().wait_until_released(LEASE_TASK).await;
         let is_guarded =
             cluster.view().instances_owned_by(cluster.raft_status().local_id).any(Instance::is_lease_guarded);
-        // Without a guard there is nothing to revoke, and no reason to wait for a majority.
+        // `Dismissed` means that no guard process was started, or that it was stopped on purpose. If no instance is
+        // guarded either, the cluster has nothing to record, so there is no reason to wait for a majority.
         let has_no_guard = !is_guarded && guard::process_state(state_dir).await == Presence::Dismissed;
         has_no_guard || release_guarded_instances(cluster).await
     };
@@ -72,15 +74,15 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
 /// Notifies the cluster that this host no longer guards any guests. Returns whether the cluster has recorded that.
 async fn release_guarded_instances(cluster: &dyn Cluster) -> bool {
     let local_member = cluster.raft_status().local_id;
-    let mut is_first_round = true;
+    let mut is_first_iteration = true;
     while let Ok(view) = cluster.linearizable().await {
-        // If the agent got no answer, its last proposal may still be in flight. So the first round also revokes what
-        // the agent may have proposed, and the next round checks again.
+        // A proposal to mark an instance as guarded may still be in flight, if the agent got no answer to it. So the
+        // first iteration clears the mark of every instance with failover, and later iterations check the result.
         let is_guarded =
-            |instance: &&Instance| instance.is_lease_guarded() || is_first_round && view.wants_failover(instance);
+            |instance: &&Instance| instance.is_lease_guarded() || is_first_iteration && view.wants_failover(instance);
         let guarded_instances = view.instances_owned_by(local_member).filter(is_guarded);
         let guarded_instances =
-            guarded_instances.filter_map(|instance| Some((instance.id, instance.placement.owner()?.1)));
+            guarded_instances.filter_map(|instance| instance.placement.owner().map(|(_, epoch)| (instance.id, epoch)));
         let release = |(id, epoch)| {
             cluster.propose(Command::Failover(FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: false }))
         };
@@ -94,7 +96,7 @@ async fn release_guarded_instances(cluster: &dyn Cluster) -> bool {
         if outcomes.iter().any(|outcome| outcome.as_ref().is_err_and(has_unknown_outcome)) {
             break;
         }
-        is_first_round = false;
+        is_first_iteration = false;
     }
     false
 }
@@ -105,9 +107,10 @@ pub async fn any_guest_runs(drivers: &Drivers) -> bool {
     !lists.iter().all(|list| list.as_ref().is_ok_and(|guests| guests.iter().all(|guest| guest.state == State::Stopped)))
 }
 
-/// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; among equals, those that
-/// start last. Each gets its `boot.host_shutdown_timeout` and is then killed, or immediately if so configured. A guest
-/// whose memory is saved instead resumes from it after the boot.
+/// Stops all guests of this host. Those with the highest `boot.stop.priority` stop first; guests of equal priority stop
+/// in the reverse of their start order. A guest that has not shut down within its `boot.host_shutdown_timeout` is
+/// killed. Depending on `boot.host_shutdown_action`, a guest is instead killed at once, or its memory is saved so that
+/// it resumes after the next boot.
 pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
     let mut stop_groups: BTreeMap<(Reverse<u64>, u64), Vec<_>> = BTreeMap::new();
     for driver in drivers.all() {
@@ -135,7 +138,7 @@ pub async fn stop_guests(drivers: &Drivers, state: &ClusterState) {
     }
 }
 
-/// Returns how many seconds a guest has to shut down; `None` if it is ended at once.
+/// Returns how many seconds a guest has to shut down; `None` if it is killed at once.
 fn shutdown_timeout_secs(config: &Config) -> Option<u32> {
     let seconds = instance::BOOT_HOST_SHUTDOWN_TIMEOUT.of(config).max(1);
     let is_graceful = instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) != "force-stop";
@@ -146,10 +149,11 @@ fn should_save_memory(config: &Config) -> bool {
     instance::BOOT_HOST_SHUTDOWN_ACTION.of(config) == "stateful-stop" && instance::MIGRATION_STATEFUL.of(config)
 }
 
-/// Stops a guest whose memory should be saved. Returns whether that succeeded.
+/// Saves the memory of `instance_to_save`, if there is one, and stops its guest. Returns whether the memory was saved.
 async fn try_suspend(driver: &dyn InstanceDriver, state: &ClusterState, instance_to_save: Option<&Instance>) -> bool {
     let Some(instance) = instance_to_save else { return false };
-    match tokio::time::timeout(SAVE_TIMEOUT, memory::suspend(driver, state, instance, None)).await {
+    let size_limit = None;
+    match tokio::time::timeout(SAVE_TIMEOUT, memory::suspend(driver, state, instance, size_limit)).await {
         Ok(Ok(())) => {
             tracing::info!(instance = %instance.name, "saved at host shutdown");
             return true;
@@ -188,8 +192,11 @@ mod tests {
 
     #[test]
     fn a_guest_is_ended_at_once_only_if_it_is_so_configured() {
-        let of = |pairs: &[(&str, &str)]| shutdown_timeout_secs(&map(pairs));
-        assert_eq!((of(&[]), of(&[("boot.host_shutdown_timeout", "0")])), (Some(30), Some(1)));
-        assert_eq!(of(&[("boot.host_shutdown_action", "force-stop"), ("boot.host_shutdown_timeout", "60")]), None);
+        let timeout_for = |pairs: &[(&str, &str)]| shutdown_timeout_secs(&map(pairs));
+        assert_eq!((timeout_for(&[]), timeout_for(&[("boot.host_shutdown_timeout", "0")])), (Some(30), Some(1)));
+        assert_eq!(
+            timeout_for(&[("boot.host_shutdown_action", "force-stop"), ("boot.host_shutdown_timeout", "60")]),
+            None
+        );
     }
 }

@@ -24,10 +24,10 @@ impl LxcDriver {
             return;
         }
         let Some(init) = status.pid.and_then(Process::find) else { return };
-        let config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
+        let lxc_config = fs::read_to_string(self.directory(id).file("config")).unwrap_or_default();
         // Skip missing parent interfaces; they may come back later.
         let needed_entries: Vec<ProxyEntry> =
-            needed_proxy_entries(&config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
+            needed_proxy_entries(&lxc_config).into_iter().filter(|(_, link)| interface_exists(link)).collect();
         if needed_entries.is_empty() {
             return;
         }
@@ -56,6 +56,7 @@ impl LxcDriver {
     }
 }
 
+/// Returns the proxy entries for the interfaces in the text of an LXC configuration file.
 fn needed_proxy_entries(config: &str) -> Vec<ProxyEntry> {
     let mut proxy_entries = Vec::new();
     for device in parse_devices(config) {

@@ -1,5 +1,8 @@
 //! Pure functions that build the argument list of a bridge's dnsmasq, and its tag: an environment variable with the
-//! settings that the arguments do not show.
+//! settings that the arguments do not show. The agent compares both with those of a running dnsmasq, to decide whether
+//! to restart it. In this file, a lease is always a DHCP lease.
+//!
+//! `BridgeSpec::span` is set for a spanning bridge, which other hosts have too. Its dnsmasq serves only static leases.
 
 use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -38,7 +41,7 @@ pub(super) fn pid_file_argument(path: &std::path::Path) -> String {
 }
 
 /// Returns the value of [`TAG_VARIABLE`]. It covers what dnsmasq reads only at startup: the interface index, the
-/// addresses and the user's `lines`.
+/// addresses, and the user's `raw.dnsmasq` configuration, which is in `lines`.
 pub(super) fn environment_tag(spec: &BridgeSpec, index: u32, lines: Option<&str>) -> String {
     let mut tag = format!("{} {index}", spec.name);
     // Writing to a string cannot fail.
@@ -58,10 +61,10 @@ pub(super) fn environment_tag(spec: &BridgeSpec, index: u32, lines: Option<&str>
 
 pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> {
     let bridge = &spec.name;
-    let lines = files.user_lines.as_deref().map(|path| path.display().to_string()).unwrap_or_default();
+    let user_config_path = files.user_lines.as_deref().map(|path| path.display().to_string()).unwrap_or_default();
     let mut args = vec![
-        // With an empty file name, dnsmasq still ignores the host's own configuration file.
-        format!("--conf-file={lines}"),
+        // This option keeps dnsmasq from reading the host's own configuration file, even if the file name is empty.
+        format!("--conf-file={user_config_path}"),
         pid_file_argument(&files.pid),
         format!("--user={user}"),
         "--bind-interfaces".to_owned(),
@@ -78,7 +81,6 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
         args.push(format!("--local=/{domain}/"));
         args.push(format!("--interface-name=_gateway.{domain},{bridge}"));
         args.push(format!("--addn-hosts={}", files.names.display()));
-        // `span` is set if other hosts have this network too.
         args.extend(spec.span.as_ref().map(|_| format!("--addn-hosts={}", files.cluster_names.display())));
     }
     let count_before_dhcp = args.len();
@@ -102,7 +104,7 @@ pub(super) fn args(spec: &BridgeSpec, files: &Files, user: &str) -> Vec<String> 
             args.push(format!("--conf-file={}", files.tags.display()));
         }
         if !spec.allows_client_host_names {
-            // Ignore the names that clients send: otherwise one could take over the name of another.
+            // Ignore the host names that DHCP clients send: otherwise a client could take over another client's name.
             args.push("--dhcp-ignore-names".to_owned());
         }
     }
@@ -123,7 +125,7 @@ fn dhcp4_arguments(spec: &BridgeSpec) -> Vec<String> {
     };
     match spec.ipv4_dhcp_gateway {
         Some(gateway) => args.push(format!("--dhcp-option=option:router,{gateway}")),
-        // An option without a value is not sent.
+        // Naming the option without a value makes dnsmasq announce no router.
         None if !spec.ipv4_routing => args.push("--dhcp-option=option:router".to_owned()),
         None => {}
     }
@@ -140,7 +142,8 @@ fn ranges(spec: &BridgeSpec, net: Ipv4Net) -> Vec<(Ipv4Addr, Ipv4Addr)> {
     if spec.ipv4_dhcp_ranges.is_empty() { vec![host_range(net)] } else { spec.ipv4_dhcp_ranges.clone() }
 }
 
-/// Enough leases for all addresses, of both families, and at least dnsmasq's default.
+/// Returns the maximum number of leases: one for each address in the IPv4 ranges, but at least dnsmasq's default of
+/// 1000. The number is doubled if clients can also have an IPv6 lease.
 fn lease_limit(spec: &BridgeSpec) -> u64 {
     let ranges = spec.ipv4.map(|net| ranges(spec, net)).unwrap_or_default();
     let range_size = |(first, last): (Ipv4Addr, Ipv4Addr)| u64::from(u32::from(last).saturating_sub(first.into())) + 1;
@@ -154,8 +157,8 @@ fn option<T: ToString>(name: &str, values: impl IntoIterator<Item = T>) -> Optio
     (!values.is_empty()).then(|| format!("--dhcp-option-force={name},{}", values.join(",")))
 }
 
-/// Alternating subnets and gateways. Clients that are given routes ignore the announced router (RFC 3442), so the
-/// default route is added to them.
+/// Returns the static routes for DHCP clients, as alternating subnets and gateways. Clients that are given routes
+/// ignore the announced router (RFC 3442), so the default route is added to the list.
 fn routes(spec: &BridgeSpec, net: Ipv4Net) -> Vec<String> {
     let default_gateway = spec.ipv4_dhcp_gateway.or_else(|| spec.ipv4_routing.then(|| net.addr()));
     let default_route = default_gateway.map(|gateway| (Ipv4Net::default(), gateway));
@@ -195,7 +198,7 @@ fn dhcp6_arguments(spec: &BridgeSpec) -> Vec<String> {
         let expiry = spec.ipv6_dhcp_expiry.as_secs();
         ranges.iter().map(|(first, last)| format!("--dhcp-range={first},{last},{prefix},{expiry}")).collect()
     } else {
-        // With `static`, DHCPv6 gives only fixed addresses; all clients still choose their own too.
+        // With `static`, DHCPv6 gives only fixed addresses; every client also configures an address by SLAAC.
         let has_fixed_addresses =
             spec.static_leases.iter().filter_map(|lease| lease.ipv6).any(|ip| spec.can_assign(ip.into()));
         let mode = if has_fixed_addresses { "static,slaac" } else { "ra-stateless" };
@@ -207,6 +210,7 @@ fn dhcp6_arguments(spec: &BridgeSpec) -> Vec<String> {
     args.extend(option("option6:dns-server", servers));
     args.extend(option("option6:domain-search", &spec.dns_search));
     if let Some(mtu) = spec.mtu {
+        // The final 0 selects the default interval between router advertisements.
         args.push(format!("--ra-param={},mtu:{mtu},0", spec.name));
     }
     args
@@ -225,6 +229,7 @@ mod tests {
         }
     }
 
+    /// Returns the arguments for a bridge, one per line.
     fn text(spec: &BridgeSpec) -> String {
         let file = |name: &str| PathBuf::from("/s").join(name);
         let pid = file("pid");

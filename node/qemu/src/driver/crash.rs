@@ -1,7 +1,7 @@
 //! Records crashes of the guest operating system.
 //!
-//! The file `crash` exists from a crash until the guest reboots, and holds the reason. The guest decides whether to
-//! reboot: QEMU neither pauses nor stops the VM.
+//! The file `crash` in the VM's runtime directory exists from a crash until the guest reboots, and holds the reason.
+//! The guest decides whether to reboot: QEMU neither pauses nor stops the VM.
 
 use std::io;
 
@@ -46,10 +46,10 @@ mod tests {
         );
         std::fs::write(directory.file("console.log"), "1\n2\n3\n4\n\r\n5\r\n\x1b[31mpanic\x1b[0m\x07\n").unwrap();
         record(&directory).unwrap();
-        let words = r"2 | 3 | 4 | 5 | \u{1b}[31mpanic\u{1b}[0m\u{7}";
+        let console_tail = r"2 | 3 | 4 | 5 | \u{1b}[31mpanic\u{1b}[0m\u{7}";
         assert_eq!(
             read_reason(&directory).unwrap(),
-            format!("the guest's system has crashed (panic). Its console ended with: {words}")
+            format!("the guest's system has crashed (panic). Its console ended with: {console_tail}")
         );
         assert_eq!((clear(&directory).unwrap(), read_reason(&directory)), (true, None));
     }

@@ -1,7 +1,8 @@
 //! Enrolls Microsoft's Secure Boot certificates of 2023 in the UEFI variables of a new VM.
 //!
-//! The firmware packages of Debian 12 and 13 contain only the certificates of 2011, which expire in 2026, so they reject
-//! newer boot loaders. The files beside this module are the public certificates, as Microsoft publishes them.
+//! The firmware packages of Debian 12 and 13 contain only the certificates of 2011, which expire in 2026, so their
+//! firmware rejects boot loaders that are signed with the newer ones. The files in `certificates/` are the public
+//! certificates, as Microsoft publishes them.
 //!
 //! The variables are in EDK II's authenticated variable store: a firmware volume header, a store header, and a log of
 //! variables. An update appends the new value and marks the old one as deleted.
@@ -14,6 +15,8 @@ const KEY_EXCHANGE_CERTIFICATE: &[u8] = include_bytes!("certificates/microsoft-k
 const UEFI_CERTIFICATE: &[u8] = include_bytes!("certificates/microsoft-uefi-ca-2023.der");
 const WINDOWS_CERTIFICATE: &[u8] = include_bytes!("certificates/windows-uefi-ca-2023.der");
 
+/// GUIDs of the store's format, of the vendors (namespaces) of the variables `KEK` and `db`, of the signature type for
+/// X.509 certificates, and of Microsoft as the owner of a signature.
 const AUTHENTICATED_STORE: Uuid = uuid!("aaf32c78-947b-439a-a180-2e144ec37792");
 const GLOBAL_VARIABLES: Uuid = uuid!("8be4df61-93ca-11d2-aa0d-00e098032b8c");
 const IMAGE_SECURITY_DATABASE: Uuid = uuid!("d719b2cb-3d3a-4596-a3bc-dad00e67656f");
@@ -36,7 +39,7 @@ const VARIABLE_ALIGNMENT: usize = 4;
 const STATE_ADDED: u8 = 0x3f;
 const STATE_DELETED: u8 = 0x3c;
 
-/// Adds the certificates that `image` lacks.
+/// Adds the certificates that are missing in `image`, the content of a VM's file of UEFI variables.
 ///
 /// # Errors
 /// The image is not a variable store with enrolled keys, or is full.

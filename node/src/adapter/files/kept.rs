@@ -9,8 +9,8 @@ use basalt_port::PortError;
 use basalt_port::files::{FileAttributes, FileError, OpenFile, SetAttributes, Tree};
 use bytes::Bytes;
 
-/// Checks that data written now to `tree`, the files of a guest, volume or snapshot, will not be lost. Fails if it is a
-/// storage volume that is busy or deleted.
+/// Checks that data written now to `tree`, the files of a guest, volume or snapshot, will not be lost. Fails if `tree`
+/// is a storage volume that is being replaced or moved, or has been deleted.
 pub(super) fn check_writable(cluster: &dyn Cluster, tree: Tree) -> Result<(), PortError> {
     let Tree::Volume(id) = tree else { return Ok(()) };
     let view = cluster.view();
@@ -53,7 +53,7 @@ impl OpenFile for CheckedFile {
         self.file.sync().await
     }
 
-    /// Whether the file is known to have only one name and no extended attributes.
+    /// Whether the file is known to have only one hard link and no extended attributes.
     async fn is_plain(&self) -> bool {
         self.file.is_plain().await
     }
@@ -72,26 +72,27 @@ mod tests {
     fn nobody_writes_to_a_volume_that_moves_away() {
         let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
-        let make = |volume: &CustomVolume| {
+        let create_volume = |volume: &CustomVolume| {
             let create = VolumeCommand::Create { volume: Box::new(volume.clone()), snapshots: Vec::new() };
             cluster.apply(&Command::Volume(create)).unwrap();
         };
-        let ready = |volume: &CustomVolume| {
+        let report_ready = |volume: &CustomVolume| {
             let report = VolumeCommand::Report { id: volume.id, epoch: volume.epoch, report: Report::Ready };
             cluster.apply(&Command::Volume(report)).unwrap();
         };
         let old = testing::volume("default", "old");
-        make(&old);
-        ready(&old);
-        let written = || check_writable(&*cluster, Tree::Volume(old.id));
-        assert!(written().is_ok());
+        create_volume(&old);
+        report_ready(&old);
+        let check_old_volume = || check_writable(&*cluster, Tree::Volume(old.id));
+        assert!(check_old_volume().is_ok());
+        // A volume is moved by creating a copy that replaces it.
         let copy =
             CopyOf { source: old.id, source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };
         let new = CustomVolume { origin: Origin::Copy(Box::new(copy)), ..testing::volume("default", "new") };
-        make(&new);
-        assert!(written().unwrap_err().to_string().contains("is being moved"));
-        ready(&new);
-        assert!(matches!(written(), Err(PortError::NotFound(_))));
+        create_volume(&new);
+        assert!(check_old_volume().unwrap_err().to_string().contains("is being moved"));
+        report_ready(&new);
+        assert!(matches!(check_old_volume(), Err(PortError::NotFound(_))));
         assert!(check_writable(&*cluster, Tree::Instance(InstanceId(old.id.0))).is_ok());
     }
 }

@@ -17,10 +17,11 @@ pub enum Error {
     /// The connection broke during `action`, or the answer is invalid.
     #[error("{action}: no valid response from the guest agent")]
     Failed { action: String, source: BoxError },
-    /// The guest agent has stopped waiting for the websockets of a process, and has not started the process.
+    /// The guest agent starts a process only after the host has connected the websockets for its input and output. It
+    /// has timed out waiting for them, and has not started the process.
     #[error("the guest was too slow to start the command: try again when it has more CPU time")]
     AttachTimedOut,
-    /// The agent's own message.
+    /// The guest agent has refused the call, with this message.
     #[error("{0}")]
     Refused(String),
     /// `action` failed on the host.

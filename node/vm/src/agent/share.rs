@@ -1,5 +1,5 @@
-//! Writes the share for the guest agent: the directory that a VM mounts as `config`, laid out as images for Incus and
-//! LXD expect it. In this file, "the agent" is always the guest agent.
+//! Writes the configuration share: the directory that a VM mounts as `config`, laid out as images for Incus and LXD
+//! expect it. In this file, "the agent" is always the guest agent.
 //!
 //! ```text
 //!   incus-agent, lxd-agent         the guest agent from the host's package, and a link to it with the other name
@@ -11,7 +11,7 @@
 //!   nics/                          the names for the guest's interfaces
 //!   install.sh, systemd/, udev/    for images that do not start a guest agent themselves
 //! ```
-//! Unchanged files are not written again, so that snapshots of the volume below stay small.
+//! The share is stored on the VM's volume. Unchanged files are not written again, so that its snapshots stay small.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Permissions};
@@ -26,7 +26,7 @@ use serde_json::Value;
 use super::calls::Access;
 use super::keys::Keys;
 
-/// Where packages install the agent, the newer package first.
+/// The paths at which the packages `incus-agent` and `lxd-agent` install the agent, in order of preference.
 const PROGRAMS: &[&str] = &["/usr/libexec/incus/incus-agent", "/usr/bin/lxd-agent"];
 /// The share has the agent under both names, as images for Incus and LXD look for different ones.
 const PROGRAM_NAMES: [&str; 2] = ["incus-agent", "lxd-agent"];
@@ -44,7 +44,7 @@ const MODE_READ_ONLY: u32 = 0o400;
 const MODE_EXECUTABLE: u32 = 0o500;
 const MODE_DIRECTORY: u32 = 0o700;
 
-/// For images that do not start an agent themselves: path, mode, content.
+/// Files that install the agent in images that do not start one themselves: path, mode and content of each.
 const INSTALLER: &[(&str, u32, &str)] = &[
     ("install.sh", MODE_EXECUTABLE, include_str!("guest/install.sh")),
     ("systemd/incus-agent.service", MODE_READ_ONLY, include_str!("guest/incus-agent.service")),
@@ -74,14 +74,14 @@ pub fn find_agent_program() -> Result<&'static Path, ShareError> {
 pub struct Templates<'a> {
     /// The image's `metadata.yaml`, which says where each file goes.
     pub metadata: &'a [u8],
-    /// The rendered templates that are due at this start, by name.
+    /// The rendered templates that the image wants written at this start of the VM, by name.
     pub rendered: &'a BTreeMap<String, Vec<u8>>,
 }
 
 /// A host directory that the agent mounts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Mount {
-    /// Tag of the device.
+    /// Mount tag of the 9p or virtiofs device.
     pub source: String,
     /// Path in the guest.
     pub target: String,
@@ -105,6 +105,7 @@ pub struct NamedInterface {
 pub struct Share<'a> {
     /// The path of the guest agent on the host, from `find_agent_program`.
     pub agent_program: &'a Path,
+    /// The TLS certificates and keys of the guest agent (`agent`) and of the host, which is its `client`.
     pub keys: &'a Keys,
     pub templates: Option<Templates<'a>>,
     pub mounts: &'a [Mount],
@@ -116,7 +117,7 @@ pub struct Share<'a> {
 }
 
 impl Share<'_> {
-    /// Brings the directory up to date. Blocks: the agent is a file of some megabytes.
+    /// Brings the directory up to date. This does blocking I/O, and may copy the agent program of several megabytes.
     ///
     /// Fails if a file cannot be written, or the name of a template is invalid.
     pub fn write(&self, directory: &Path) -> Result<(), ShareError> {
@@ -170,10 +171,11 @@ struct TextProperties {
     properties: Option<BTreeMap<String, Option<String>>>,
 }
 
-/// Updates the share when the guest reboots from inside, because its agent then finds this start's templates again. If
-/// the guest agent had started serving (`has_started_serving`), it has written the templates, and must write only
-/// missing files after the reboot. That always applies to cloud-init's files: after writing them, the guest agent
-/// reboots the guest before it starts serving.
+/// Marks the templates that the agent has already written as `create_only`, so that it writes them again only if their
+/// files are missing. Call it when the guest reboots itself, because the agent then finds the same templates again.
+///
+/// The agent writes the templates before it serves requests. So if it `has_started_serving`, all templates are marked.
+/// Those for cloud-init are always marked: after writing them, the agent reboots the guest before it starts serving.
 pub fn mark_templates_written(share: &Path, has_started_serving: bool) -> Result<(), ShareError> {
     let path = share.join("files");
     let to_error = |source| ShareError::File { path: path.join(METADATA), source };
@@ -220,7 +222,7 @@ struct Directory {
 }
 
 impl Directory {
-    /// Opens an existing share, and takes the owner from its directory.
+    /// Opens an existing share, whose new files get the same uid and gid as its directory.
     fn open(share: &Path) -> Result<Self, ShareError> {
         let to_error = |source| ShareError::File { path: share.to_owned(), source };
         let owner = fs::metadata(share).map_err(to_error)?;
@@ -276,7 +278,7 @@ impl Directory {
         self.write_file(name, MODE_READ_ONLY, &text)
     }
 
-    /// Copies the agent if it has changed, by size and time: it is too large to compare.
+    /// Copies the agent program if its size or modification time has changed. It is too large to compare its content.
     fn copy_program(&self, from: &Path) -> Result<(), ShareError> {
         let source_name = from.file_name().and_then(|name| name.to_str()).unwrap_or(PROGRAM_NAMES[0]);
         let (name, link) = if source_name == PROGRAM_NAMES[1] {

@@ -13,7 +13,7 @@ use super::{MAX_STATE_BYTES, Memory, for_each_page_run, guest_address, size};
 use crate::layout::MMIO_START;
 use crate::sys;
 
-/// The maximum number of mappings that a file is split into, and the minimum size of one in bytes.
+/// The maximum number of memory mappings that a file is split into, and the minimum size of a mapping in bytes.
 const MAX_MAPPINGS: u64 = 4096;
 const MIN_MAPPING_BYTES: u64 = 2 << 20;
 
@@ -44,7 +44,8 @@ pub(crate) fn write(memory: &Memory, state: &[u8], file: &File, limit: Option<u6
     Ok(file.sync_data()?)
 }
 
-/// Maps a saved file into guest memory that is still zero. Returns the saved state.
+/// Maps the memory in a saved file into guest memory, which must still be filled with zeros. Returns the saved state of
+/// the processors and devices.
 pub(crate) fn map(memory: &Memory, mut file: &File) -> Result<Vec<u8>> {
     let size = size(memory);
     let state_length = file.seek(SeekFrom::End(0))?.saturating_sub(size);

@@ -1,4 +1,7 @@
 //! Commands that change instances.
+//!
+//! An `Intent` is the run state that the user wants: stopped, running, frozen or deleted. A `MovePlan` holds the
+//! project, name and spec that an instance will have after a move. A field `at` holds the proposer's current time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,7 @@ use crate::{Epoch, Generation, InstanceId, InstanceName, NodeId, SnapshotId, Tim
 /// One step of an evacuation, with the start or stop request that belongs to it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvacuationStep {
-    /// Evacuation state that the step was planned for; the step is refused if the state has changed since.
+    /// The instance's evacuation state that the step was planned for. The step is refused if that state has changed.
     #[serde(rename = "expect")]
     pub expected_evacuation: Option<Evacuation>,
     /// Evacuation state after the step.
@@ -28,9 +31,9 @@ pub struct EvacuationStep {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstanceCommand {
-    /// The proposer generates the id, so a repeated proposal is harmless.
+    /// Creates an instance. The proposer generates the id, so a repeated proposal is harmless.
     Create(Box<Instance>),
-    /// Places the instance as the placement controller chose. `epoch` must be the next one.
+    /// Assigns the instance to the member that the placement controller chose. `epoch` must be its next epoch.
     Place {
         id: InstanceId,
         node: NodeId,
@@ -66,7 +69,8 @@ pub enum InstanceCommand {
         id: InstanceId,
         report: Report,
     },
-    /// The owner has destroyed an instance whose intent is `Deleted`, or that was deleted while the owner was down.
+    /// Removes the record of an instance after its owner has destroyed it. Either its intent is `Deleted`, or it was
+    /// deleted while the owner was down.
     Forget {
         id: InstanceId,
         epoch: Epoch,
@@ -128,14 +132,14 @@ pub enum InstanceCommand {
         id: InstanceId,
         step: Box<EvacuationStep>,
     },
-    /// From feature level 2: rebuilds the root file system in place, from the origin in `spec`. The instance must be
-    /// stopped.
+    /// From feature level 2: rebuilds the root file system in place, from the origin in `spec`, such as an image or
+    /// another instance. The instance must be stopped.
     #[serde(rename = "Remake")]
     Rebuild {
         id: InstanceId,
         spec: Box<Spec>,
-        /// Whether to delete the instance's snapshots; if not set, it must have none. If the origin is a copy, its
-        /// snapshots replace them.
+        /// Whether to delete the instance's snapshots; if not set, it must have none. If the origin is another
+        /// instance, the snapshots that are copied from it replace the deleted ones.
         #[serde(rename = "snapshots_too")]
         deletes_snapshots: bool,
         at: Timestamp,
@@ -150,7 +154,7 @@ pub enum InstanceCommand {
         report: Report,
     },
     /// From feature level 9: creates an instance whose content comes from another program or server. The proposer
-    /// chooses the owner, which that program or server is connected to.
+    /// chooses as the owner the member that has the connection to that program or server.
     Import {
         instance: Box<Instance>,
         /// Snapshots that arrive with the content.
@@ -218,8 +222,8 @@ pub enum InstanceCommand {
         memory_action: Memory,
         at: Timestamp,
     },
-    /// From feature level 9: `Create`, then `Place`. If the member can no longer accept it, the instance waits for
-    /// placement like any other.
+    /// From feature level 9: `Create`, then `Place`. If `node` cannot accept the instance, the instance waits for
+    /// the placement controller, as after `Create`.
     CreateOn {
         instance: Box<Instance>,
         node: NodeId,
@@ -229,8 +233,8 @@ pub enum InstanceCommand {
         instance: Box<Instance>,
         snapshots: Vec<Snapshot>,
     },
-    /// From feature level 10: `Place` if `epoch` is the first one, otherwise `AssignMove`, with the scheduler's
-    /// explanation in `why`.
+    /// From feature level 10: acts as `Place` if `epoch` is the instance's first epoch, and otherwise as
+    /// `AssignMove`. It also records the scheduler's explanation, `why`.
     #[serde(rename = "Choose")]
     ChooseMember {
         id: InstanceId,

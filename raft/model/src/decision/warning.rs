@@ -1,4 +1,6 @@
 //! Warnings derived from the state, and the commands that record them.
+//!
+//! A warning is identified by its kind, its project, its member, and its `entity`: the URL of the object concerned.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +19,8 @@ use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
 const RESOLVED_RETENTION_SECS: u64 = 24 * 3600;
 /// Seconds that members have to replicate a new image before a warning is raised.
 const REPLICATION_GRACE_SECS: u64 = 300;
+/// Maximum number of failed trial restores that a warning names after the first.
+const MAX_OTHER_FAILED_TRIALS: usize = 10;
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
 pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) -> BTreeMap<Cause, String> {
@@ -37,6 +41,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
     for instance in state.instances.values() {
         let failure = instance_failure(instance);
         let unusable_addresses = fixed::unusable_address_warnings(state, instance);
+        // A deferred change is a change of the configuration that waits for the next start of the guest.
         let is_deferred = failure.as_ref().is_some_and(Reason::is_deferred) && unusable_addresses.is_empty();
         let message: Vec<String> = failure.iter().map(Reason::to_string).chain(unusable_addresses).collect();
         if message.is_empty() {
@@ -61,7 +66,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
     add_lost_disks(state, &mut problems);
     add_incomplete_copies(state, &mut problems);
     add_traffic_limits(state, &mut problems);
-    // Private keys that were stored as part of a certificate.
+    // Warns about private keys that were exposed, because they were stored as part of a certificate.
     crate::exposed_keys::add_warnings(state, &mut problems);
     problems
 }
@@ -71,7 +76,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
 fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
-        // Such a warning has the id of its volume.
+        // The id of such a warning is the same UUID as the id of the original volume.
         if is_open && state.volume(VolumeId(warning.id.0)).is_some() {
             problems.insert(warning.cause.clone(), warning.message.clone());
         }
@@ -94,7 +99,8 @@ fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, Strin
     }
 }
 
-/// Adds a warning for each disk that a member has kept after a failover. It takes up space until a user deletes it.
+/// Adds a warning for each lost disk: a disk that its former owner still had after a failover, and has kept as a
+/// storage volume with `Origin::Abandoned`. It takes up space until a user deletes it.
 fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     let abandoned_volumes =
         state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.is_not_being_deleted());
@@ -115,8 +121,8 @@ fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) 
     }
 }
 
-/// Describes the instance or volume that a kept disk belonged to. Only the disk's name shows that, and it is ambiguous
-/// if an instance and a volume have the same name.
+/// Describes the instance or volume that a lost disk belonged to. The only evidence is the disk's name, `NAME-lost-…`,
+/// so the result is `None` if both an instance and a volume are called `NAME`.
 fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<String> {
     let (name, _) = lost_disk.name.as_str().rsplit_once("-lost-")?;
     let is_root = state
@@ -131,12 +137,12 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
         return is_root.then(|| format!("the root disk of instance {name}"));
     };
     // The users of this project see the warning, and must not learn the names of instances in other projects.
-    let user = state.instances_using(volume).find(|user| user.project == lost_disk.project);
-    let user_suffix = user.map(|user| format!(" of instance {}", user.name)).unwrap_or_default();
-    (!is_root).then(|| format!("volume {name}{user_suffix}"))
+    let instance = state.instances_using(volume).find(|instance| instance.project == lost_disk.project);
+    let instance_suffix = instance.map(|instance| format!(" of instance {}", instance.name)).unwrap_or_default();
+    (!is_root).then(|| format!("volume {name}{instance_suffix}"))
 }
 
-/// Adds warnings for failed scheduled backups and failed trial restores.
+/// Adds warnings for failed scheduled backups and failed trial restores, which test whether a backup can be restored.
 fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
     for ((volume, backup_target), series) in state.backup_series.iter() {
         let Some(why) = series.last_attempt.as_ref().and_then(|run| run.failure.as_ref()) else { continue };
@@ -152,8 +158,11 @@ fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, Stri
     for backup_target in state.backup_targets.values() {
         let failed_trials = state.failed_trials(backup_target);
         let Some((first_trial, other_trials)) = failed_trials.split_first() else { continue };
-        let other_failures: String =
-            other_trials.iter().take(10).map(|trial| format!("; so has that of {}", trial.restored_name)).collect();
+        let other_failures: String = other_trials
+            .iter()
+            .take(MAX_OTHER_FAILED_TRIALS)
+            .map(|trial| format!("; so has that of {}", trial.restored_name))
+            .collect();
         let Some(why) = &first_trial.failure else { continue };
         let entity = format!("/1.0/backup-targets/{}", backup_target.name);
         let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
@@ -171,8 +180,8 @@ fn instance_failure(instance: &Instance) -> Option<Reason> {
         // also if the guest refused to stop. The second case is no warning: the user who requested the stop already got
         // the error.
         (Placement::On { .. }, Some(report)) => match (report.phase, instance.desired_run.intent) {
-            // A stopped guest has a reason if it failed to start: see `Report::starts_by_itself`. This includes
-            // `Intent::Stopped`, because `boot.autostart` starts a guest after a host boot whatever its intent.
+            // The report of a stopped guest has a reason if the guest failed to start. That can happen even if the
+            // user wants it stopped, because `boot.autostart` starts a guest after a host boot whatever its intent.
             (Phase::Stopped, Intent::Running | Intent::Stopped) => report.reason.clone(),
             (Phase::Stopped, _) | (Phase::Running | Phase::Frozen, Intent::Stopped) => None,
             (Phase::Running | Phase::Frozen | Phase::Failed, _) => report.reason.clone(),
@@ -184,7 +193,7 @@ fn instance_failure(instance: &Instance) -> Option<Reason> {
 fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTreeMap<Cause, String>) {
     let online_members = state.members.keys().filter(|node| state.is_online(**node)).count();
     let required_copies = state.image_replicas().min(online_members);
-    // New images are still being copied.
+    // Skip new images, which are still being copied to other members.
     for image in state.images.values().filter(|image| now > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
         let online_copies = image.holders.iter().filter(|node| state.is_online(**node)).count();
         if online_copies < required_copies {
@@ -197,8 +206,8 @@ fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTree
     }
 }
 
-/// Returns the commands that make the recorded warnings match `problems`, limited to the causes that `is_responsible`
-/// accepts. Empty if nothing has changed.
+/// Returns the commands that make the recorded warnings match `problems`, limited to the warnings for which
+/// `is_responsible` returns true. Empty if nothing has changed.
 pub fn update_commands(
     state: &ClusterState,
     problems: &BTreeMap<Cause, String>,

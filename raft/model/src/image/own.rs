@@ -1,5 +1,5 @@
 //! Images of projects. A project either has its own images and aliases, or uses those of the default project. Images
-//! for its instances are looked up only in that one project.
+//! for its instances are looked up in only one of the two projects, never in both.
 
 use std::collections::{BTreeMap, BTreeSet};
 

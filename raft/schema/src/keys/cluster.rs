@@ -1,8 +1,13 @@
 //! Cluster-wide keys (`GET /1.0`).
 //!
-//! Each entry has the constant and its type, the key's name, the check of its values, its default, and its description.
-//! `live` means that a change takes effect without a restart, and `since` gives the feature level that introduced the
-//! key.
+//! The table begins with the kind of object, and a title and introduction for the manual. Each entry has the constant
+//! and its type, the key's name, the check of its values, its default, and its description. An `OptionalKey` has no
+//! default value; the text in that position tells users what applies while the key is unset. A `Family` stands for all
+//! keys that match a pattern. `live` means that a change takes effect without a restart, and `since` gives the feature
+//! level that introduced the key.
+//!
+//! Among the checks, `LINE` accepts one line of text, `EXPIRY` a duration such as `3H`, `ORIGIN` a web origin (a URL
+//! without a path), and `REMOTES` a list of OVSDB server addresses.
 
 use std::net::IpAddr;
 

@@ -8,8 +8,8 @@ use super::Ceph;
 use super::programs::is_missing_osd_pool;
 use crate::backend::{Backend, foreign_owner_message};
 
-/// The marker is an object with a lock that never expires, and whose description names the owner. Only one party can
-/// take the lock.
+/// The marker is a RADOS object with an exclusive lock that never expires. The lock's description names the Basalt
+/// storage pool and cluster that own the OSD pool.
 pub(super) const MARKER_OBJECT: &str = "basalt.pool";
 const MARKER_LOCK: &str = "owner";
 
@@ -24,6 +24,7 @@ pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
         description: String,
     }
     let step = "read marker";
+    // `run_as_probe` runs even while Ceph is marked as unreachable, and returns `None` if the object does not exist.
     let Some(json) = ceph.run_as_probe(step, ceph.rados_command(&["lock", "info", MARKER_OBJECT, MARKER_LOCK])).await?
     else {
         return Ok(None);
@@ -34,7 +35,7 @@ pub(super) async fn read_marker(ceph: &Ceph) -> Result<Option<String>, Error> {
 /// Checks that the OSD pool belongs to this Basalt storage pool, and marks it if it has no owner yet. If the storage
 /// pool `is_new`, a missing OSD pool is created.
 pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Error> {
-    let owner = ceph.marker_text.as_str();
+    let own_marker = ceph.marker_text.as_str();
     let marker = match read_marker(ceph).await {
         Err(error) if is_new && is_missing_osd_pool(&error_chain(&error)) => create(ceph).await.map(|()| None)?,
         marker => marker?,
@@ -50,7 +51,7 @@ pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Err
             }
             let lock_result = ceph.run(
                 "mark pool",
-                ceph.rados_command(&["lock", "get", MARKER_OBJECT, MARKER_LOCK, "--lock-description", owner]),
+                ceph.rados_command(&["lock", "get", MARKER_OBJECT, MARKER_LOCK, "--lock-description", own_marker]),
             );
             let lock_result = lock_result.await;
             // Read the marker even if taking the lock failed: another member may have taken it first.
@@ -60,7 +61,7 @@ pub(super) async fn check_ownership(ceph: &Ceph, is_new: bool) -> Result<(), Err
         }
     };
     let release_command = format!("rados --pool {} rm {MARKER_OBJECT}", ceph.settings.osd_pool);
-    if marker == owner { Ok(()) } else { Err(refusal(&foreign_owner_message(&marker, &release_command))) }
+    if marker == own_marker { Ok(()) } else { Err(refusal(&foreign_owner_message(&marker, &release_command))) }
 }
 
 async fn create(ceph: &Ceph) -> Result<(), Error> {

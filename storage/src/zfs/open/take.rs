@@ -1,5 +1,5 @@
-//! Takes over a ZFS pool whose state directory was lost. The zpool is named after the lost directory, and is renamed to
-//! match this member's state directory.
+//! Takes over a ZFS storage pool that belonged to an agent whose state directory was lost. The name of the zpool is
+//! derived from that state directory, so the zpool is renamed to match this member's state directory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,8 +9,8 @@ use basalt_model::PoolName;
 use super::{POOL, PoolSetup, STATE_DIR, argv, parse, state_id};
 use crate::{Error, StorageHost, zpool};
 
-/// Transfers the pool to this state directory. The pool's stamps, the ZFS properties `basalt:member`,
-/// `basalt:state-dir` and `basalt:pool`, record whom it belongs to.
+/// Makes the pool belong to this member and its state directory. Ownership is recorded in the pool's stamps: the ZFS
+/// properties `basalt:member`, `basalt:state-dir` (`STATE_DIR`) and `basalt:pool` (`POOL`).
 pub(crate) async fn take_over(
     host: &StorageHost,
     name: &PoolName,
@@ -33,12 +33,13 @@ pub(crate) async fn take_over(
 
 impl PoolSetup {
     /// Imports the zpool `old_name` under its new name. It may still be imported under the old name if the host has not
-    /// rebooted. A zpool that is in use or belongs to another pool keeps its name.
+    /// rebooted. A zpool that another agent uses, or that belongs to another storage pool, keeps its name.
     async fn rename(&self, vdev: &Path, old_name: &str) -> Result<(), Error> {
         self.storage.prepare_import_directory(vdev).map_err(|error| self.io_error("prepare import", error))?;
         let was_imported = self.zfs.exists(old_name).await?;
         if !was_imported {
-            self.import(old_name, None).await?;
+            let new_name = None;
+            self.import(old_name, new_name).await?;
         }
         let properties = self.zfs.get(old_name, &[STATE_DIR, POOL]).await?;
         let properties = properties.ok_or_else(|| Error::not_found(format!("zpool {old_name}")));

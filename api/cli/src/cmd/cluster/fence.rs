@@ -1,4 +1,4 @@
-//! `basalt cluster fence`: other members take over the instances of a lost one.
+//! `basalt cluster fence`: declares a lost member powered off, so that other members take over its instances.
 
 use anyhow::{Context as _, Result};
 use basalt_types::migration::{Guest, Plan};
@@ -30,7 +30,9 @@ pub(super) async fn run(context: &Context, Fence { name, confirm, saved_plan, ou
         ));
         return Ok(());
     }
-    let operation = client.start_member_action(&name, "fence", "", saved_plan.read().await?).await?;
+    // Only an evacuation has a mode.
+    let mode = "";
+    let operation = client.start_member_action(&name, "fence", mode, saved_plan.read().await?).await?;
     let final_operation = context.wait_for(&client, &operation, &format!("Fencing {name}")).await?;
     if !context.is_quiet() {
         output::eprint_line(format!("Fenced {name}"));
@@ -52,6 +54,8 @@ fn print_plans(mut plans: Vec<Plan>, output: Output) -> Result<()> {
     })
 }
 
+/// Describes what happens to an instance's guest. `plan.to` is the member that takes over, and is empty if none does.
+/// `Guest::Down` means that the guest was not running.
 fn planned_action(plan: &Plan) -> &'static str {
     match (plan.to.is_empty(), plan.guest) {
         (true, _) => "stays down",

@@ -25,6 +25,7 @@ pub(crate) struct List {
     output: Output,
 }
 
+/// For each column: the letter that selects it, its heading, and the function that renders its cell.
 const COLUMNS: &[Column<Image>] = &[
     ('e', "PROJECT", |i| i.project.clone()),
     ('l', "ALIAS", |i| aliases(i).min_by_key(|name| name.len()).unwrap_or_default().to_owned()),
@@ -54,7 +55,10 @@ pub(super) async fn list(context: &Context, args: &List) -> Result<()> {
             cluster_context.client()?.remote_images(server).await?
         }
         None if args.all_projects => context.client()?.images_of_all_projects().await?,
-        None => context.client()?.images(None).await?,
+        None => {
+            let server_side_filter = None;
+            context.client()?.images(server_side_filter).await?
+        }
     };
     images.retain(|image| args.filters.iter().all(|filter| matches_filter(image, filter)));
     args.output.print_list(&images, || Table::from_objects(&columns, &images))

@@ -1,10 +1,10 @@
-//! The ranges of a disk that hold data. The rest is zeros, which are not sent.
+//! The ranges (extents) of a disk that hold data. The rest is zeros, which are not uploaded.
 
 use std::ops::Range;
 
 /// Granularity of the extents, in bytes.
 pub(super) const GRANULARITY: u64 = 64 << 10;
-/// Maximum number of extents. Members refuse files with more than 65,536.
+/// Maximum number of extents. Members refuse an uploaded sparse file with more than 65,536 extents.
 const MAX_EXTENTS: usize = 16 << 10;
 
 /// The ranges of a disk that hold data, sorted and without overlaps.
@@ -66,33 +66,33 @@ mod tests {
 
     #[test]
     fn near_parts_are_joined() {
-        let mut runs = Extents::new(10 * GRANULARITY + 5);
-        for part in [
+        let mut extents = Extents::new(10 * GRANULARITY + 5);
+        for range in [
             10..20,
             GRANULARITY - 1..GRANULARITY,
             GRANULARITY + 1..GRANULARITY + 2,
             5 * GRANULARITY..6 * GRANULARITY,
             10 * GRANULARITY + 1..10 * GRANULARITY + 5,
         ] {
-            runs.add(part);
+            extents.add(range);
         }
         assert_eq!(
-            runs.ranges,
+            extents.ranges,
             [0..2 * GRANULARITY, 5 * GRANULARITY..6 * GRANULARITY, 10 * GRANULARITY..10 * GRANULARITY + 5]
         );
-        assert_eq!(runs.data_bytes(), 3 * GRANULARITY + 5);
-        let pieces: Vec<_> = runs.chunks(GRANULARITY).collect();
-        assert_eq!(pieces[..3], [0..GRANULARITY, GRANULARITY..2 * GRANULARITY, 5 * GRANULARITY..6 * GRANULARITY]);
-        assert_eq!(pieces.len(), 4);
+        assert_eq!(extents.data_bytes(), 3 * GRANULARITY + 5);
+        let chunks: Vec<_> = extents.chunks(GRANULARITY).collect();
+        assert_eq!(chunks[..3], [0..GRANULARITY, GRANULARITY..2 * GRANULARITY, 5 * GRANULARITY..6 * GRANULARITY]);
+        assert_eq!(chunks.len(), 4);
     }
 
     #[test]
     fn many_parts_become_coarser_ones() {
         let count = 5 * MAX_EXTENTS as u64;
-        let mut runs = Extents::new(3 * count * GRANULARITY);
-        (0..count).for_each(|number| runs.add(3 * number * GRANULARITY..(3 * number + 1) * GRANULARITY));
-        assert!(runs.ranges.len() <= MAX_EXTENTS, "{}", runs.ranges.len());
-        let mut some = (0..count).step_by(1000);
-        assert!(some.all(|number| runs.ranges.iter().any(|part| part.contains(&(3 * number * GRANULARITY)))));
+        let mut extents = Extents::new(3 * count * GRANULARITY);
+        (0..count).for_each(|number| extents.add(3 * number * GRANULARITY..(3 * number + 1) * GRANULARITY));
+        assert!(extents.ranges.len() <= MAX_EXTENTS, "{}", extents.ranges.len());
+        let mut samples = (0..count).step_by(1000);
+        assert!(samples.all(|number| extents.ranges.iter().any(|range| range.contains(&(3 * number * GRANULARITY)))));
     }
 }

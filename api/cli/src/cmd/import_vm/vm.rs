@@ -13,7 +13,6 @@ pub(super) struct Vm {
     pub(super) name: String,
     pub(super) description: String,
     pub(super) cpu_count: Option<u64>,
-    /// In bytes.
     pub(super) memory_bytes: Option<u64>,
     pub(super) firmware: Option<Firmware>,
     /// Whether Secure Boot was enabled.
@@ -94,7 +93,7 @@ impl Vm {
         self.config.insert(key.to_owned(), value.to_string());
     }
 
-    /// Adds a disconnected interface.
+    /// Adds a disconnected interface, and lists it among the devices that are not imported.
     pub(super) fn add_disconnected_nic(&mut self, id: &str, mac: Option<String>, network: String) {
         let address = mac.as_ref().map(|mac| format!(" ({mac})")).unwrap_or_default();
         self.record_omitted(format!("the disconnected interface {id}{address}"));
@@ -110,8 +109,8 @@ impl Vm {
     }
 }
 
-/// Parses a unicast MAC address, with or without separators. Returns `None` for all ones or all zeros, which exports
-/// use to hide the address.
+/// Parses a unicast MAC address, with or without separators. Returns `None` for all ones or all zeros, which other
+/// hypervisors write into exported VMs to hide the address.
 pub(super) fn parse_mac(text: &str) -> Option<String> {
     let digits: String = text.trim().chars().filter(|c| !matches!(c, ':' | '-' | '.')).collect();
     let is_valid = digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -119,9 +118,10 @@ pub(super) fn parse_mac(text: &str) -> Option<String> {
         return None;
     }
     let address_bits = u64::from_str_radix(&digits, 16).ok()?;
-    let bytes = address_bits.to_be_bytes();
-    let is_multicast = bytes[2] & 1 == 1;
-    let text: Vec<String> = bytes[2..].iter().map(|byte| format!("{byte:02x}")).collect();
+    // The address is in the lower six of the eight bytes.
+    let [_, _, octets @ ..] = address_bits.to_be_bytes();
+    let is_multicast = octets[0] & 1 == 1;
+    let text: Vec<String> = octets.iter().map(|byte| format!("{byte:02x}")).collect();
     (address_bits != 0 && !is_multicast).then(|| text.join(":"))
 }
 

@@ -9,6 +9,7 @@ interface Props {
   mode: "password" | "link" | "invitation";
   /** The secret of a login link or an invitation link. */
   link?: string;
+  /** The initial value of the user name field. */
   user: string;
   /** Submits the form at once, without a click. */
   automatic?: boolean;
@@ -25,6 +26,8 @@ interface Props {
  */
 export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) {
   const [input, setInput] = useState({ name: user, password: "", repeated: "", code: "" });
+  // The server's last response, if it asks for a TOTP code or has recovery codes to show. Its `totp` is set if the user
+  // must first enrol a new second factor.
   const [step, setStep] = useState<Schema<"LoginResult">>();
   const [{ busy, error }, setState] = useState<{ busy?: boolean; error?: unknown }>({});
   const submit = async () => {

@@ -6,6 +6,7 @@ import "./login.css";
 
 export function TotpKey({ totp }: { totp: Schema<"TotpSecret"> }) {
   const { data, size } = encode(totp.uri, { border: 4 });
+  // An SVG path with one unit square for each dark cell of the QR code.
   const qrPath = data.flatMap((row, y) => row.map((isDark, x) => (isDark ? `M${x} ${y}h1v1h-1z` : ""))).join("");
   return (
     <>

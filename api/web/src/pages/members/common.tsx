@@ -15,7 +15,10 @@ import { bytes, duration, Empty, Panel, Status, Table, type Tone } from "../../u
 
 type Plan = Schema<"MigrationPlan">;
 
-/** Descriptions of what happens to an instance that has a target member, by the plan's `guest` value. */
+/**
+ * Descriptions of what happens to an instance that has a target member, by the plan's `guest` value. `down` means that
+ * the guest is not running.
+ */
 const GUEST_EFFECTS: Record<string, string> = {
   runs: "Live migration",
   restarts: "Restarts",
@@ -23,6 +26,7 @@ const GUEST_EFFECTS: Record<string, string> = {
   down: "Is moved",
 };
 
+/** Describes what happens to a guest. `to` is the target member, and is empty if the instance does not move. */
 function guestEffectOf({ to, guest }: Plan, fencing: boolean): string {
   if (fencing) return to ? (guest === "down" ? "Stays stopped" : "Starts") : "Stays down";
   return to ? (GUEST_EFFECTS[guest] ?? guest) : guest === "stops" ? "Is stopped" : "Stays";
@@ -37,10 +41,12 @@ interface PlanTableProps extends Pick<PreviewProps<unknown>, "onBlock" | "onPlan
 }
 
 /**
- * Shows what would happen to each instance. The dialog cannot be submitted until the plan is displayed, and sends it as
- * the input `plan`.
+ * Shows what would happen to each instance. `onBlock` gives the enclosing dialog the reason why it cannot be submitted,
+ * such as that the plan is not displayed yet. `onPlan` gives it the plan, which it sends as the input `plan`, and the
+ * function `renew`, which reads the plan again after the action has failed.
  */
 function PlanTable({ source, fencing = false, needsInstances = false, onBlock, onPlan }: PlanTableProps) {
+  // The plan is not polled, so that it does not change while the user reviews it.
   const query = useRequest(source, { every: false });
   const { data, refetch } = query;
   const blockedReason = data

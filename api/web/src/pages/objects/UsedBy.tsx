@@ -11,11 +11,13 @@ const KINDS: Record<string, [string, string[]?]> = {
   images: ["Image"],
 };
 
+/** Converts an API URL, `/1.0/COLLECTION/…`, to a table row. `to` links to the object's page, if it has one. */
 function parseUrl(url: string) {
   const { pathname, searchParams } = new URL(url, location.origin);
   const [collection = "", ...segments] = pathname.split("/").slice(2).map(decodeURIComponent);
   const [kind, pagePath] = KINDS[collection] ?? [capitalize(collection)];
   const project = searchParams.get("project") ?? "default";
+  // The segments of a volume are `POOL/volumes/TYPE/NAME`.
   const name = (collection === "storage-pools" ? segments.slice(3) : segments).join("/");
   return { url, kind, name, project, to: pagePath && href([...pagePath, segments[0] ?? ""], { project }) };
 }

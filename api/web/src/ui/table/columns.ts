@@ -18,6 +18,7 @@ export interface Column<T> {
   /** The column is never shown, but filters can use it. */
   hidden?: boolean;
   align?: "end";
+  /** Uses a monospace font. */
   mono?: boolean;
   /** Breaks long text into lines. */
   wrap?: boolean;

@@ -1,4 +1,7 @@
 //! Explains what prevents a running VM from resuming on another member, and how to fix it.
+//!
+//! In the messages of `resume_obstacle`, "it" is the target member. A VM is "emulated" if it runs without KVM. Its
+//! vsock is provided by the host's kernel, by the vsock helper, or not at all.
 
 use super::{Description, HELPER_VSOCK, KERNEL_VSOCK};
 use crate::hardware::HostCpu;
@@ -6,7 +9,8 @@ use crate::vsock::INSTALL_COMMAND;
 
 /// Rewrites one of QEMU's migration blockers as a message for users.
 pub(super) fn explain_blocker(blocker: String) -> String {
-    // QEMU advises changing an option such as 'hv-passthrough', which only Windows guests have.
+    // For Windows guests, QEMU's message advises changing a CPU flag such as 'hv-passthrough'. Users only need to
+    // stop the VM and start it again.
     if blocker.contains("'hv-") {
         "an earlier release started it with Hyper-V enlightenments that cannot be migrated: stop it and start it again"
             .into()
@@ -23,8 +27,8 @@ pub(super) struct MemoryGrowth {
 }
 
 impl MemoryGrowth {
-    /// Returns why a VM that started with `boot_bytes` bytes cannot migrate, although QEMU allows it: see
-    /// `hardware::headroom`.
+    /// Returns why a VM that started with `boot_bytes` of memory cannot migrate, although QEMU reports no blocker. In
+    /// an emulated VM, QEMU 10 looks for dirty pages of the added memory at the wrong address, and exits.
     pub(super) fn migration_obstacle(self, boot_bytes: u64) -> Option<String> {
         (self.has_grown && !self.uses_kvm).then(|| {
             let boot_mib = boot_bytes >> 20;
@@ -36,7 +40,8 @@ impl MemoryGrowth {
 }
 
 /// Explains why this host cannot resume a VM; `None` if it can. `source_description` describes the running VM, whose
-/// `processor` is `None` if it is emulated. `host_cpu` is `None` without KVM.
+/// `processor` is `None` if it is emulated. `local_description` has this host's QEMU version and vsock provider.
+/// `host_cpu` is `None` without KVM.
 pub(super) fn resume_obstacle(
     source_description: &Description,
     local_description: &Description,
@@ -90,83 +95,83 @@ mod tests {
     use crate::driver::vm_record::VmRecord;
     use crate::hardware::Processor;
 
-    fn processor(vendor: &str, flags: &str, bits: u32) -> Processor {
+    fn processor(vendor: &str, flags: &str, address_bits: u32) -> Processor {
         Processor::parse(&format!(
             "processor\t: 0\nvendor_id\t: {vendor}\nflags\t\t: {flags}\n\
-             address sizes\t: {bits} bits physical, 48 bits virtual\n"
+             address sizes\t: {address_bits} bits physical, 48 bits virtual\n"
         ))
     }
 
-    /// The verdict of a host whose QEMU offers `avx` and `sse` if its kernel shows them.
-    fn resume_obstacle(there: &Description, here: &Description) -> Option<String> {
-        let host = here.processor.clone().map(|processor| {
+    /// Returns the obstacle on a target host whose QEMU offers the features `avx` and `sse` if its processor has them.
+    fn resume_obstacle(source: &Description, target: &Description) -> Option<String> {
+        let host = target.processor.clone().map(|processor| {
             let flags = serde_json::to_value(&processor).unwrap()["flags"].clone();
             let has = |name: &str| (name.to_owned(), flags.as_array().unwrap().contains(&name.into()));
             HostCpu::new(processor, &["avx", "sse"].map(has).into(), &Default::default())
         });
-        super::resume_obstacle(there, here, host.as_ref())
+        super::resume_obstacle(source, target, host.as_ref())
     }
 
     #[test]
     fn only_the_features_that_a_vm_has_are_needed() {
-        let described = |flags: &str, features: &[&str]| {
+        let description = |flags: &str, features: &[&str]| {
             let processor = processor("AMD", flags, 43);
             let cpu = Some(processor.to_cpu_model(features.iter().map(|name| (*name).to_owned()).collect()));
-            let board = "pc-q35-9.1".into();
+            let machine_type = "pc-q35-9.1".into();
             let vm = VmRecord { cpu, ..VmRecord::default() };
             Description {
-                machine_type: board,
+                machine_type,
                 qemu_version: (9, 1),
                 processor: Some(processor),
                 vsock_provider: KERNEL_VSOCK.into(),
                 vm_record: vm,
             }
         };
-        let older = described("sse", &[]);
-        assert_eq!(resume_obstacle(&described("sse avx", &["sse"]), &older), None);
-        let refused = resume_obstacle(&described("sse", &["sse", "hv-time", "mds-no"]), &older).unwrap();
+        let older = description("sse", &[]);
+        assert_eq!(resume_obstacle(&description("sse avx", &["sse"]), &older), None);
+        let refused = resume_obstacle(&description("sse", &["sse", "hv-time", "mds-no"]), &older).unwrap();
         assert_eq!(refused, "its processor does not support hv-time, mds-no");
     }
 
     #[test]
     fn a_vm_goes_on_only_where_it_finds_the_same() {
         let vm = VmRecord::default();
-        let there = Description {
+        let source = Description {
             machine_type: "pc-q35-9.1".into(),
             qemu_version: (9, 1),
             processor: Some(processor("AMD", "sse avx", 43)),
             vsock_provider: "kernel".into(),
             vm_record: vm,
         };
-        assert_eq!(resume_obstacle(&there, &there), None);
+        assert_eq!(resume_obstacle(&source, &source), None);
         let newer = Description {
             qemu_version: (10, 0),
             processor: Some(processor("AMD", "avx sse avx2", 48)),
-            ..there.clone()
+            ..source.clone()
         };
-        assert_eq!(resume_obstacle(&there, &newer), None);
-        let emulated = Description { processor: None, ..there.clone() };
-        let emulated_again = Description { processor: None, ..newer.clone() };
-        for (here, why) in [
-            (Description { qemu_version: (8, 2), ..there.clone() }, "does not know the machine type pc-q35-9.1"),
-            (Description { vsock_provider: "none".into(), ..there.clone() }, "vsock"),
-            (Description { processor: Some(processor("AMD", "sse", 43)), ..there.clone() }, "does not support avx"),
+        assert_eq!(resume_obstacle(&source, &newer), None);
+        let emulated = Description { processor: None, ..source.clone() };
+        let emulated_on_newer_qemu = Description { processor: None, ..newer.clone() };
+        for (target, why) in [
+            (Description { qemu_version: (8, 2), ..source.clone() }, "does not know the machine type pc-q35-9.1"),
+            (Description { vsock_provider: "none".into(), ..source.clone() }, "vsock"),
+            (Description { processor: Some(processor("AMD", "sse", 43)), ..source.clone() }, "does not support avx"),
             (
-                Description { processor: Some(processor("AMD", "sse avx", 39)), ..there.clone() },
+                Description { processor: Some(processor("AMD", "sse avx", 39)), ..source.clone() },
                 "of 39 bits, not of 43",
             ),
-            (Description { processor: Some(processor("Intel", "sse avx", 43)), ..there.clone() }, "made by Intel"),
+            (Description { processor: Some(processor("Intel", "sse avx", 43)), ..source.clone() }, "made by Intel"),
             (emulated.clone(), "no KVM"),
         ] {
-            let reported = resume_obstacle(&there, &here).unwrap_or_default();
+            let reported = resume_obstacle(&source, &target).unwrap_or_default();
             assert!(reported.contains(why), "{reported}");
         }
         assert_eq!(resume_obstacle(&emulated, &emulated), None);
-        assert!(resume_obstacle(&emulated, &emulated_again).unwrap().contains("the same QEMU"));
-        assert!(resume_obstacle(&emulated, &there).unwrap().contains("it has KVM"));
+        assert!(resume_obstacle(&emulated, &emulated_on_newer_qemu).unwrap().contains("the same QEMU"));
+        assert!(resume_obstacle(&emulated, &source).unwrap().contains("it has KVM"));
     }
 
-    /// QEMU would end, and its memory be lost.
+    /// If such a VM were migrated, QEMU would exit, and the VM's memory would be lost.
     #[test]
     fn an_emulated_vm_that_has_grown_stays() {
         let reported = |uses_kvm, has_grown| MemoryGrowth { uses_kvm, has_grown }.migration_obstacle(1 << 30);
@@ -176,20 +181,20 @@ mod tests {
 
     #[test]
     fn a_vm_needs_the_vsock_that_it_has() {
-        for (there, here, remedy) in [
+        for (source, target, remedy) in [
             (KERNEL_VSOCK, HELPER_VSOCK, ": modprobe vhost_vsock"),
             (HELPER_VSOCK, KERNEL_VSOCK, ": modprobe -r vhost_vsock"),
             (HELPER_VSOCK, "none", INSTALL_COMMAND),
             ("none", HELPER_VSOCK, ": install that on both"),
         ] {
-            let reported = vsock_mismatch_message(there, here);
+            let reported = vsock_mismatch_message(source, target);
             assert!(reported.contains(remedy), "{reported}");
         }
     }
 
     #[test]
     fn windows_can_be_moved_after_another_start() {
-        // The words of QEMU.
+        // This is QEMU's exact message.
         let why = "'hv-passthrough' CPU flag prevents migration, use explicit set of hv-* flags instead";
         let reported = explain_blocker(why.into());
         assert!(reported.contains("cannot be migrated: stop it and start it again"), "{reported}");

@@ -1,4 +1,5 @@
-//! The source's side of a live migration.
+//! The source's side of a live migration. In this file, a node is a block node of QEMU, and a relay is a task that
+//! copies bytes between a local socket of QEMU and a connection to the target.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,7 +33,7 @@ use crate::qmp::{
 };
 use crate::vsock;
 
-/// Time limit for a guest to release its vsock device. A booting guest does not react.
+/// Time limit for a guest to release its vsock device. A guest that is still booting ignores the unplug request.
 const VSOCK_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Initial downtime limit, in milliseconds.
 const INITIAL_DOWNTIME_MS: u64 = 10;
@@ -60,16 +61,16 @@ pub(super) enum StateAfterAbort {
 struct OutgoingMigration {
     host: Arc<Host>,
     id: InstanceId,
-    /// One for each disk.
+    /// For each disk, the copy of its changed blocks to the target.
     disk_copies: Vec<IncrementalCopy>,
     /// QEMU's end of the memory connection, until it is passed to QEMU. The target waits for the connection to close,
-    /// which happens once nothing holds this.
+    /// which happens once neither this field nor QEMU holds the endpoint.
     memory_endpoint: Mutex<Option<Endpoint>>,
     /// The downtime limit that the user has chosen, if any, in milliseconds.
     max_downtime_ms: Option<u64>,
-    /// The tasks that forward the connections. They are cancelled when this is dropped.
+    /// The tasks that forward the connections. They are cancelled when the migration is dropped.
     _relays: Vec<Task<()>>,
-    /// Reserves the host memory that sending the VM allocates, until this is dropped.
+    /// Reserves the host memory that sending the VM allocates, until the migration is dropped.
     _allocation: Option<Arc<Allocation>>,
 }
 
@@ -96,7 +97,8 @@ impl QemuDriver {
             let vm_drive =
                 vm_drive.ok_or_else(|| Error::Unsupported(format!("the VM's disk {device} is not known")))?;
             // The changes are copied from a second, read-only block node of the disk in QEMU. `source` is what that
-            // node reads.
+            // node reads: the node of a remote disk, which QEMU accesses with its own network client, the disk's file,
+            // or the top of the disk's chain of qcow2 layers.
             let read_only_drive = changes::read_only_twin(vm_drive);
             let _layers_lock = self.layer_locks.lock(id).await;
             let source = match vm_drive.read_layers().map_err(step_error(id, step))? {
@@ -146,8 +148,8 @@ impl QemuDriver {
             // Stop listening, or QEMU would keep reconnecting after a failure.
             drop(listener);
             let _ = fs::remove_file(path);
-            // The target connects to its NBD server only after `DISK_READY_BYTE`, because that server closes idle
-            // connections.
+            // `DISK_READY_BYTE` tells the target that this QEMU has connected. The target connects to its own QEMU's
+            // NBD server only then, because that server closes idle connections.
             if connection.write_all(&[DISK_READY_BYTE]).await.is_ok() {
                 let _ = spawn_relay("disk of a VM", qemu_socket, connection).join().await;
             }
@@ -175,13 +177,15 @@ impl QemuDriver {
                 qmp.run(&Stop {}).await?;
             }
             for device in &disks {
+                // A disk's block node has the name under which the guest sees the disk.
                 qmp.run_removal(&BlockDirtyBitmapRemove { node: name_in_guest(device), name: DIRTY_BITMAP_NAME })
                     .await?;
             }
             Ok(())
         };
         cleanup.await.map_err(qmp_error(id, "resume"))?;
-        // The vsock device was unplugged for the migration, even if the migration failed before sending anything.
+        // The vsock device was unplugged for the migration, even if the migration failed before sending anything. The
+        // restarted event listener replaces the device. Until the guest agent is reachable again, requests wait for it.
         self.event_listeners.restart(id, process);
         self.resumed_guests.expect_agent(id, process);
         Ok(())
@@ -284,8 +288,9 @@ impl Sending for OutgoingMigration {
         let endpoint = endpoint.ok_or_else(|| Error::Unsupported("its memory is already being sent".into()))?;
         let downtime_ms = self.max_downtime_ms.unwrap_or(INITIAL_DOWNTIME_MS).min(INITIAL_DOWNTIME_MS);
         let setup = async {
-            start_outgoing_migration(&mut self.connect_qmp().await?, directory.path(), true, downtime_ms, endpoint)
-                .await
+            let is_live_migration = true;
+            let mut qmp = self.connect_qmp().await?;
+            start_outgoing_migration(&mut qmp, directory.path(), is_live_migration, downtime_ms, endpoint).await
         };
         setup.await.map_err(qmp_error(self.id, "start sending it"))
     }
@@ -299,7 +304,9 @@ impl Sending for OutgoingMigration {
             let event = self.host.migration_events.notified();
             let Some(migration) = self.query_progress().await? else { return Ok(()) };
             let ram = migration.ram.unwrap_or_default();
-            report_progress(ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size), ram.remaining);
+            // QEMU counts the pages that it has sent in full as `normal`, and zero pages as `duplicate`.
+            let done_bytes = ram.normal.saturating_add(ram.duplicate).saturating_mul(ram.page_size);
+            report_progress(done_bytes, ram.remaining);
             let syncs = ram.dirty_sync_count;
             let is_fully_throttled =
                 throttle_tracker.update_and_check_stable(migration.cpu_throttle_percentage, syncs, Instant::now());
