@@ -8,7 +8,7 @@ use basalt_model::InstanceId;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// Limits the wait for a guest, so that a command does not run long after its user has given up.
+/// Limits the wait for a paused guest, so that a command does not run long after its user has given up.
 const MAX_WAIT: Duration = Duration::from_secs(120);
 
 /// The set of guests whose pause lock is held.
@@ -26,12 +26,12 @@ impl PauseLocks {
             // The sender lives as long as this value, so this cannot fail.
             let _ = receiver.wait_for(|locked_ids| !locked_ids.contains(&id)).await;
         }
-        PauseGuard(self, id)
+        PauseGuard { locks: self, id }
     }
 
-    /// Runs `attempt`, which enters a guest (for example to run a command), and repeats it after a pause that this
-    /// member has caused. Does not wait for the lock before the first attempt, because a migration holds the lock while
-    /// its guest runs.
+    /// Runs `attempt`, which needs a running guest, for example to execute a command. If it fails because this member
+    /// has paused the guest, repeats it after the pause. Does not wait for the lock before the first attempt, because a
+    /// migration also holds the lock while its guest is still running.
     pub async fn retry_after_pause<T, F>(&self, id: InstanceId, attempt: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
@@ -42,7 +42,7 @@ impl PauseLocks {
             receiver.mark_unchanged();
             let result = attempt().await;
             let is_frozen = matches!(result, Err(Error::Frozen { .. }));
-            // A pause may also have ended during the attempt.
+            // The pause was this member's if the lock is held, or may have been released during the attempt.
             if !is_frozen || !(self.is_locked(id) || receiver.has_changed().unwrap_or(false)) {
                 return result;
             }
@@ -57,11 +57,14 @@ impl PauseLocks {
 
 /// Prevents others from pausing and resuming a VM until dropped.
 #[derive(Debug)]
-pub struct PauseGuard<'a>(&'a PauseLocks, InstanceId);
+pub struct PauseGuard<'a> {
+    locks: &'a PauseLocks,
+    id: InstanceId,
+}
 
 impl Drop for PauseGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.send_if_modified(|locked_ids| locked_ids.remove(&self.1));
+        self.locks.0.send_if_modified(|locked_ids| locked_ids.remove(&self.id));
     }
 }
 

@@ -41,7 +41,7 @@ const MAX_PATH_PIECE_BYTES: usize = 4095;
 #[derive(Debug)]
 pub struct Tree {
     root: OwnedFd,
-    /// See `Tree::clearing_protection`.
+    /// Whether removals clear the immutable and append-only flags: see `Tree::clearing_protection`.
     clears_protection: bool,
 }
 
@@ -173,12 +173,12 @@ impl Tree {
         Ok(PathBuf::from(OsStr::from_bytes(target.as_bytes())))
     }
 
-    /// The entry itself, for its attributes and changes to them. A symbolic link is not followed.
+    /// Returns a handle of a directory entry, to read and change its attributes. A symbolic link is not followed.
     pub fn node(&self, path: impl AsRef<Path>) -> io::Result<Node> {
         Node::open(self.lookup(path.as_ref())?)
     }
 
-    /// Attributes of the entry itself.
+    /// Returns the attributes of an entry. A symbolic link is not followed.
     pub fn stat(&self, path: impl AsRef<Path>) -> io::Result<Attributes> {
         Ok(self.node(path)?.attributes().clone())
     }
@@ -203,7 +203,7 @@ impl Tree {
         }
     }
 
-    /// Changes owner and group of the entry itself.
+    /// Changes owner and group of an entry. A symbolic link is not followed.
     pub fn chown(&self, path: impl AsRef<Path>, uid: u32, gid: u32) -> io::Result<()> {
         self.node(path)?.chown(uid, gid)
     }
@@ -213,26 +213,28 @@ impl Tree {
         self.node(path)?.chmod(mode)
     }
 
-    /// Makes the directory's entries durable.
+    /// Makes the entries of the root directory durable.
     pub fn sync(&self) -> io::Result<()> {
         Ok(fs::fsync(self.reopen()?)?)
     }
 
-    /// The root as a regular descriptor, for operations that `O_PATH` ones do not support.
+    /// Opens the root directory as a regular descriptor, for operations that `O_PATH` descriptors do not support.
     pub fn reopen(&self) -> io::Result<OwnedFd> {
         self.resolve(Path::new(""), OFlags::DIRECTORY)
     }
 
-    /// Opens a directory, only to inspect its entries by their plain names.
+    /// Opens a directory with `O_PATH`. Calls relative to the descriptor are not confined, so use it only to inspect
+    /// entries by names of a single component.
     pub fn open_directory(&self, path: impl AsRef<Path>) -> io::Result<OwnedFd> {
         self.resolve(path.as_ref(), OFlags::PATH | OFlags::DIRECTORY)
     }
 
-    /// Removes anything but a directory. The kernel checks the flags before the type, so after `EISDIR` neither the
-    /// directory nor its parent is protected.
+    /// Removes anything but a directory. The kernel checks the immutable and append-only flags before the file type. So
+    /// `EISDIR` implies that neither the directory nor its parent has these flags, and the caller can go on to `rmdir`.
     fn unlink(&self, parent: BorrowedFd<'_>, name: &OsStr) -> io::Result<()> {
         match fs::unlinkat(parent, name, AtFlags::empty()) {
             Err(rustix::io::Errno::PERM) if self.clears_protection => {
+                // Clear the immutable and append-only flags of the parent (the empty path) and of the entry.
                 for path in [Path::new(""), Path::new(name)] {
                     Node::open(resolve_at(parent, path, OFlags::PATH)?)?.unprotect()?;
                 }
@@ -286,7 +288,8 @@ fn resolve_at(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Result<Ow
             .iter()
             .rposition(|byte| *byte == b'/')
             .ok_or(rustix::io::Errno::NAMETOOLONG)?;
-        // Without `O_NOFOLLOW`, a link at the end of a piece is `ELOOP`, like one in its middle.
+        // `O_NOFOLLOW` is left out here, so that a symbolic link at the end of a piece fails with `ELOOP`, as a link in
+        // the middle of a piece does.
         parent =
             Parent::Inner(resolve_piece(parent.as_fd(), &rest[..=split_offset], OFlags::PATH | OFlags::DIRECTORY)?);
         rest = &rest[split_offset..];

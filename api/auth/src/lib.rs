@@ -6,7 +6,7 @@
 //!
 //! **Invariants.** No caller can grant rights that it does not have: see [`reach`].
 //!
-//! **Failure.** A request that is interrupted grants nothing, or all that it was to grant.
+//! **Failure.** Grants are atomic: an interrupted request grants either all of the requested rights, or none.
 
 mod authenticator;
 pub mod group;
@@ -19,6 +19,7 @@ pub mod login;
 mod name;
 pub mod oidc;
 pub mod permission;
+// Maps the groups of an OpenID Connect provider to the cluster's groups.
 pub mod provider_group;
 mod random;
 // Decides which groups and identities a caller may manage.

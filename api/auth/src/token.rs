@@ -80,7 +80,8 @@ pub(crate) fn require_credential_creator(call: &Call) -> Result<IdentityId, Erro
     Ok(caller)
 }
 
-/// Returns the named groups, which must be the caller's own or ones that it may hand out; by default all of its own.
+/// Returns the groups for a new token. The caller must belong to each named group, or have the right to grant
+/// membership in it. If `names` is empty, returns all groups of the caller.
 fn resolve_groups(call: &Call, caller: &IdentityId, names: &[String]) -> Result<BTreeSet<AuthGroupName>, Error> {
     let mut groups = call.view.access.groups_of(caller);
     if names.is_empty() && groups.is_empty() {
@@ -136,6 +137,7 @@ pub async fn identify(
     token: &str,
     client_address: SocketAddr,
 ) -> Result<identity::Identity, Error> {
+    // If the local view lacks the token, `find_or_ask_quorum` looks again in a view that a quorum has confirmed.
     let hash = find_or_ask_quorum(service, |view| bearer(view, id).map(|bearer| bearer.hash.clone())).await?;
     if hash != Some(hash_secret(token)) {
         return Err(invalid_token_error());
@@ -151,13 +153,15 @@ pub async fn identify(
                 .into(),
         ));
     }
-    Ok(identity::Identity::authenticated(id, None, client_address.to_string()))
+    let login_session = None;
+    Ok(identity::Identity::authenticated(id, login_session, client_address.to_string()))
 }
 
 pub fn invalid_token_error() -> Error {
     Error::Unauthenticated("the token has expired, or was disabled or deleted: use a new one".into())
 }
 
+/// Returns the stored record of an API token (a bearer token); `None` if `id` is not an API token.
 fn bearer<'a>(view: &'a StateView, id: &IdentityId) -> Option<&'a Bearer> {
     match &view.access.identities.get(id)?.credential {
         Credential::Bearer(bearer) => Some(bearer),

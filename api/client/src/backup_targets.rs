@@ -45,7 +45,7 @@ impl Client {
         self.send_for_operation(call.with_timeout(TARGET_ACCESS_TIMEOUT)).await
     }
 
-    /// Restores a backup into a throw-away instance or volume.
+    /// Verifies a backup by restoring it into a temporary instance or volume.
     pub async fn verify_stored_backup(&self, target: &str, request: &VerifyPost) -> Result<Operation> {
         self.start_operation(Method::POST, BackupTarget::path(target).segment("verify"), Some(request)).await
     }

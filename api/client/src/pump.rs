@@ -1,5 +1,6 @@
-//! Copies bytes between local streams and the websockets of exec and console: binary frames, and an empty text frame at
-//! the end of a stream. A slow receiver slows the sender: only one frame and the socket's own buffer are held.
+//! Copies bytes between local streams and the websockets of exec and console: data travels in binary frames, and an
+//! empty text frame (the end marker) ends a stream. Only one frame is buffered besides the socket's own buffer, so a
+//! slow receiver slows down the sender.
 
 use basalt_types::instance;
 use futures_util::stream::{SplitSink, SplitStream};

@@ -39,7 +39,7 @@ pub struct Call {
 pub struct Parameters {
     pub project: Option<String>,
     pub all_projects: bool,
-    /// A member, or `@group`.
+    /// The query parameter `target`: the name of a member, or `@` and the name of a cluster group.
     pub target: Option<String>,
     pub force: bool,
     /// Lets an untrusted caller read an image.
@@ -50,7 +50,8 @@ pub struct Parameters {
     pub can_write: bool,
     /// ETag of the version that a change is based on.
     pub if_match: Option<String>,
-    /// Whether the change depends on the current version of the object: it has an ETag, or is merged into that version.
+    /// Whether the change depends on the current version of the object: the request has an ETag, or the change is
+    /// merged into the current version.
     pub is_conditional: bool,
 }
 
@@ -69,8 +70,8 @@ impl Call {
     /// There is no quorum, or the caller has lost its rights.
     pub async fn refresh_with_quorum(&mut self) -> Result<(), Error> {
         self.view = self.confirmed_view().await?;
-        // Recompute the caller's rights if they were read from the state: a project manager may have rights on a
-        // project that has just been created.
+        // Recompute the caller's rights if they were read from the state: a caller who manages projects may have
+        // gained rights on a project that has just been created.
         if self.caller.principal.rights_version.is_some() { self.caller.revalidate(&self.view) } else { Ok(()) }
     }
 
@@ -128,7 +129,8 @@ impl Call {
         self.authorize_project(existing_project.ok_or_else(|| Error::NotFound(format!("Project {name:?}")))?)
     }
 
-    /// Returns the project whose networks, access control lists and address sets the request uses.
+    /// Returns the project whose networks, access control lists and address sets the request uses: the project of the
+    /// request, or the default project if it shares that project's networks. The next three methods work the same way.
     pub fn network_project(&self) -> Result<ProjectName, Error> {
         Ok(self.view.network_project(&self.project()?))
     }
@@ -208,8 +210,8 @@ impl Call {
         RightsLease::new(self.tasks.cluster.clone(), &self.caller)
     }
 
-    /// Proposes a command and waits for its outcome. Refuses a command that adds snapshots that their project blocks,
-    /// or that gives the caller access to a host.
+    /// Proposes a command and waits for its outcome. Refuses a command that adds snapshots in a project that forbids
+    /// them, or that gives the caller access to a host.
     ///
     /// # Errors
     /// The command is refused, or there is no quorum.
@@ -219,8 +221,9 @@ impl Call {
         self.tasks.propose(command).await
     }
 
-    /// Publishes a lifecycle event for objects that a project can own: images, and networks with their parts. Events of
-    /// the default project concern all projects. `source` is the object's URL.
+    /// Publishes a lifecycle event for objects that a project can own: images, networks and related objects. Other
+    /// projects may share the default project's objects, so events about these are published without a project.
+    /// `source` is the object's URL.
     pub fn publish_project_event(&self, action: &str, source: String, project: &ProjectName) {
         self.publish_event(action, source, Some(project).filter(|project| !project.is_default()));
     }
@@ -273,7 +276,8 @@ impl Call {
         if node == self.local_member_id() { Ok(()) } else { Err(Error::ForwardTo(node)) }
     }
 
-    /// Like [`Call::forward_unless_local`], for the member in `target=`.
+    /// Like [`Call::forward_unless_local`], for the member in `target=`. A request that another member has sent is not
+    /// forwarded again.
     pub fn forward_to_target(&self) -> Result<(), Error> {
         match self.remote_target_member()? {
             Some(node) if !self.caller.is_from_member => self.forward_unless_local(node),
@@ -307,7 +311,7 @@ impl Call {
         outcome::started(&self.start_operation(spec, |handle| run(self.clone(), handle).map_err(error_for_caller)))
     }
 
-    /// Returns an operation for a change that is already complete, where clients expect one.
+    /// Returns an operation that does nothing, for a completed change to which clients expect an operation in response.
     pub(crate) fn completed_operation(&self, spec: OperationSpec) -> Outcome {
         self.continue_in_operation(spec, |_, _| async { Ok(Map::new()) })
     }

@@ -1,4 +1,9 @@
 //! Routes of storage pools.
+//!
+//! A route has a path, the callers that it admits, the right that it needs, a handler and a summary. `Access::Projects`
+//! admits all trusted clients, including restricted ones, and `Access::Admin` only unrestricted clients. `with_target`
+//! declares the query parameter `target`, which names a member. The other methods declare the request and response for
+//! the OpenAPI description: `returns_editable` an object with an ETag, and `edits_object` a change with `If-Match`.
 
 pub(super) mod volume;
 

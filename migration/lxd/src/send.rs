@@ -1,5 +1,9 @@
 //! Sends an instance or volume to another server with the LXD migration protocol. If that server is Basalt too, the
 //! data is sent in a Basalt transfer session, which is tunnelled through the data socket.
+//!
+//! The protocol begins with two headers: this side sends an offer, and the other side's answer selects from it. A
+//! `Point` selects a snapshot or the current content of the volume, and a `TreeView` gives read access to its files.
+//! An omission is a property of the data, such as hard links, that the protocol cannot transfer.
 
 use std::io;
 use std::path::PathBuf;
@@ -34,21 +38,20 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the buffer between a session and the socket, in bytes.
 const BUFFER_SIZE: usize = 1 << 20;
-/// The files of an instance that are sent along with its root.
+/// The files of an instance that are sent along with its root file system or disk.
 const METADATA_FILES: [&str; 2] = ["metadata.yaml", "templates"];
 
-/// Sends a volume. Notifies the other side on failure. The `control` socket carries the headers and the verdict, and
-/// the `files` socket carries the data.
+/// Sends a volume. Notifies the other side on failure. The `control` socket carries the headers and the final report of
+/// success or failure, and the `files` socket carries the data.
 pub(super) async fn send(
-    node: &NodeMigrations,
+    migrations: &NodeMigrations,
     sockets: Sockets,
     payload: &Payload,
     on_progress: ProgressCallback<'_>,
     record_omission: OmissionSink<'_>,
 ) -> Result<(), PortError> {
     let Sockets { mut control, mut files } = sockets;
-    let result =
-        Source { migrations: node, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
+    let result = Source { migrations, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
     if let Err(error) = &result {
         // The other side may have disconnected.
         let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
@@ -160,6 +163,7 @@ impl Source<'_> {
             }
         };
         let requested_snapshots = names.iter().zip(snapshots).filter(|(name, _)| answer.names.contains(name));
+        // If a guest may write to the current content, send a temporary snapshot of it.
         let temporary_snapshot = match point {
             None => {
                 self.migrations
@@ -173,6 +177,7 @@ impl Source<'_> {
         let point = point
             .or(temporary_snapshot.as_ref().map(|temporary_snapshot| temporary_snapshot.snapshot))
             .map_or(Point::Now, Point::Snapshot);
+        // For a running container, the protocol may expect the files a second time at the end.
         let second_pass = (*is_running && answer.sends_files_twice()).then_some(point);
         let points =
             requested_snapshots.map(|(_, snapshot)| Point::Snapshot(*snapshot)).chain([point]).chain(second_pass);
@@ -182,7 +187,8 @@ impl Source<'_> {
                  it to another pool first";
             return Err(PortError::Invalid(reason.into()));
         }
-        // A client never deletes the source after copying a snapshot, so omissions need no check then.
+        // An omission loses data only if the source is deleted afterwards, which a client never does after copying a
+        // snapshot.
         let mut skips_omission_check = self.payload.source_snapshot.is_some();
         for point in points {
             if !skips_omission_check
@@ -272,7 +278,8 @@ impl Source<'_> {
         let pipes = rsync.stdout.take().zip(rsync.stdin.take());
         let (stdout, stdin) = pipes.ok_or_else(|| internal_error("rsync has no input or output".into()))?;
         let meter = Mutex::new(Meter::new("files", None, self.on_progress));
-        let relay_result = files::relay(files, stdout, stdin, true, &|bytes| add_to_meter(&meter, bytes)).await;
+        let is_source = true;
+        let relay_result = files::relay(files, stdout, stdin, is_source, &|bytes| add_to_meter(&meter, bytes)).await;
         let exit_result = rsync.wait().await;
         relay_result.map_err(connection_error)?;
         match exit_result {
@@ -307,8 +314,8 @@ async fn run_until_verdict(
     tokio::time::timeout(FINISH_TIMEOUT, work).await.map_err(|_| timeout_error())?
 }
 
-/// Converts a verdict to a result. LXD sends none on success and only closes the connection; rsync reports its errors.
-/// Basalt always sends a verdict.
+/// Converts a verdict to a result. On success, LXD sends no verdict and only closes the connection, so a missing
+/// verdict is accepted: a failed transfer still shows as an error of rsync. Basalt always sends a verdict.
 fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortError> {
     match verdict {
         Some(Verdict { success: false, why }) => {

@@ -1,4 +1,4 @@
-//! Connections to a volume's owner.
+//! The connections through which the receiver of a volume reaches the sender, the volume's owner.
 
 use std::fmt::Debug;
 use std::io;
@@ -11,18 +11,19 @@ pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
-/// Opens connections to the [`Sessions`](crate::Sessions) of the member that has a volume.
+/// Opens connections to the member that sends a volume, where [`Sessions`](crate::Sessions) serves the transfers.
 #[async_trait]
 pub trait Link: Send + Sync + Debug {
-    /// Opens a connection. Called again whenever one was lost.
+    /// Opens a connection. The receiver calls this again whenever it has lost its connection.
     async fn open(&self) -> io::Result<Box<dyn Connection>>;
 
-    /// Whether no further connection can ever be opened. Otherwise the receiver retries for some minutes.
+    /// Whether no further connection can ever be opened. While this is false, the receiver tries for some minutes to
+    /// replace a lost connection.
     fn is_exhausted(&self) -> bool {
         false
     }
 
-    /// Whether the sender may compress chunks on this link.
+    /// Whether the sender may compress the data on this link.
     fn may_compress(&self) -> bool {
         true
     }

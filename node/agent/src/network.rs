@@ -1,5 +1,5 @@
-//! Networks on this host: bridges and their interface rules, proxies in the firewall, the host's part in OVN networks,
-//! traffic sums, and DNS zones.
+//! Networks on this host: bridges and the firewall rules of their interfaces, proxy devices that the firewall
+//! implements with NAT, the host's part in OVN networks, traffic accounting, and DNS zones.
 
 mod acl;
 pub mod bridges;

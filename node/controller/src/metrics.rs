@@ -3,7 +3,7 @@
 use basalt_runtime::metrics::{counter, histogram_with_buckets, seconds_histogram};
 use prometheus::{Histogram, IntCounter, IntCounterVec, Opts, Registry};
 
-/// Counters of the leader's scheduler. Members that do not lead add nothing.
+/// Counters of the leader's scheduler. They increase only while this member is the leader.
 #[derive(Debug, Clone)]
 pub struct SchedulerMetrics {
     pub passes: IntCounter,
@@ -12,7 +12,7 @@ pub struct SchedulerMetrics {
     pub placed_instances: IntCounter,
     /// Instances for which no suitable member was found.
     pub refused_instances: IntCounter,
-    /// Decisions that could not be committed.
+    /// Placement decisions that could not be committed to the Raft log.
     pub failures: IntCounter,
 }
 
@@ -43,7 +43,7 @@ impl SchedulerMetrics {
     }
 }
 
-/// Counters of the leader's network controller. Members that do not lead add nothing.
+/// Counters of the leader's network controller. They increase only while this member is the leader.
 #[derive(Debug, Clone)]
 pub struct NetworkMetrics {
     pub passes: IntCounter,

@@ -1,14 +1,15 @@
-//! nftables rules that limit the rate of a guest interface. Excess traffic is dropped in both directions, not queued: a
-//! queueing discipline would belong to the interface, and disappear with it.
+//! nftables rules that limit the rate of a guest interface. Excess traffic is dropped in both directions, not queued. A
+//! queueing discipline would be lost whenever its interface is recreated, whereas nftables rules persist.
 
 use basalt_model::device::Rates;
 
 /// Burst size in bytes: two of the largest packets that a guest can send. The kernel adds one second's worth of
-/// traffic, which can pass at once after a pause.
+/// traffic to this size. An interface that has been idle can transfer that total at once.
 const BURST_BYTES: u64 = 128 << 10;
 
 /// Returns the rules for what the guest sends.
 pub(crate) fn egress_rules(rates: Rates) -> impl Iterator<Item = String> {
+    // nftables takes a packet priority as a tc class id: the upper and the lower 16 bits, in hexadecimal.
     let priority = rates.priority.map(|class| format!("meta priority set {:04x}:{:04x}", class >> 16, class & 0xffff));
     priority.into_iter().chain(rates.egress.map(drop_above))
 }

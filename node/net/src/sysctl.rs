@@ -1,4 +1,4 @@
-//! The sysctls that a routed bridge needs; written only if they differ.
+//! Sets the sysctls that a routed bridge needs. A sysctl is written only if it does not have the desired value.
 //!
 //! `/proc/sys/net` shows the namespace of the reading thread. Failing to set a required key is an error, because the
 //! bridge would not work. The optional keys mostly keep the host's own traffic off the guests' link, so a failure is
@@ -26,8 +26,8 @@ pub(crate) fn apply(spec: &BridgeSpec) -> Result<(), Error> {
     }
     // By default, Linux answers ARP for all of its addresses on every interface. If the bridge is on a LAN that the
     // host also reaches by another interface, other machines would then send the host's traffic to this bridge, where
-    // the firewall rules of the tunnels drop it.
-    // `external_ports` lists the host's interfaces that are ports of the bridge.
+    // the firewall rules that protect the VXLAN tunnels between members drop it. `external_ports` lists the host's
+    // interfaces that are ports of the bridge.
     if spec.ipv4.is_none() || !spec.external_ports.is_empty() {
         set_optional(bridge, &format!("ipv4/conf/{bridge}/arp_ignore"), "1");
     }
@@ -76,8 +76,8 @@ pub(crate) fn announce_mac(bridge: &IfName) {
     set_optional(bridge, &format!("ipv6/conf/{bridge}/ndisc_notify"), "1");
 }
 
-/// A forwarding host ignores router advertisements on interfaces whose `accept_ra` is 1, and would lose its own default
-/// route. With 2 it accepts them even when forwarding.
+/// Changes `accept_ra` from 1 to 2 on the host's other interfaces. With 1, a host that forwards IPv6 ignores router
+/// advertisements, and would lose its own default route. With 2, it accepts them even when it forwards.
 fn keep_router_advertisements(bridge: &IfName) {
     if read(&path("ipv6/conf/all/forwarding")).is_ok_and(|value| value == "1") {
         return;

@@ -13,7 +13,6 @@ const SYSFS_NODES: &str = "/sys/devices/system/node";
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Node {
     cpus: Vec<u32>,
-    /// In bytes.
     memory_bytes: u64,
 }
 
@@ -25,7 +24,7 @@ impl Topology {
     /// Reads the nodes of this host.
     ///
     /// # Errors
-    /// The kernel does not describe one of them.
+    /// The description of a node in sysfs is missing or invalid.
     pub(crate) fn of_host() -> Result<Self, String> {
         Self::read(Path::new(SYSFS_NODES))
     }
@@ -36,7 +35,7 @@ impl Topology {
         };
         let read_text = |name: &str| fs::read_to_string(directory.join(name)).map_err(|error| read_error(name, &error));
         let read_set = |name: &str| match read_text(name)?.trim() {
-            // A node may have only memory.
+            // The CPU list is empty for a node that has only memory.
             "" => Ok(Vec::new()),
             list => parse_set(list).ok_or_else(|| read_error(name, &"it is not a set of numbers")),
         };
@@ -54,8 +53,8 @@ impl Topology {
     /// Chooses the nodes for a VM with `memory_bytes`. `used_bytes` is the memory of other VMs on each node.
     ///
     /// # Errors
-    /// A node does not exist on the host, or the nodes are too small: the kernel would kill the VM later, although
-    /// other nodes have free memory.
+    /// A node does not exist on the host, or the nodes have less memory than the VM. The VM's memory is bound to its
+    /// nodes, so the kernel would kill the VM when they are full, even if other nodes have free memory.
     pub(crate) fn choose(
         &self,
         configured_nodes: &NumaNodes,
@@ -68,7 +67,8 @@ impl Topology {
         };
         let chosen_nodes = match configured_nodes {
             NumaNodes::Set(set) => set.clone(),
-            // Reversed, so that the lowest node wins a tie: `max_by_key` returns the last maximum.
+            // Choose the node with CPUs that has the most free memory. The order is reversed, so that the lowest node
+            // wins a tie: `max_by_key` returns the last maximum.
             NumaNodes::Balanced => {
                 let best_node = self.0.iter().rev().filter(|(_, node)| !node.cpus.is_empty()).max_by_key(free_bytes);
                 vec![best_node.map_or(0, |(number, _)| *number)]

@@ -1,8 +1,9 @@
-//! Starts virtiofsd, which serves one directory of the host to a VM in a process beside QEMU.
+//! Starts virtiofsd, the server that exports one directory of the host to a VM. It runs in a process beside QEMU, and
+//! has these files in the VM's runtime directory:
 //!
 //! ```text
-//!   <id>/fs5.sock    QEMU connects here, for the device at port 5
-//!   <id>/fs5         where the program sees the directory, in a mount namespace of its own
+//!   <id>/fs5.sock    QEMU connects here, for the device at PCIe port 5
+//!   <id>/fs5         where virtiofsd sees the exported directory, in a mount namespace of its own
 //! ```
 //! File owners are not mapped: root in the guest is root in the directory. virtiofsd runs in the guest's control group,
 //! and exits when QEMU disconnects.
@@ -19,8 +20,10 @@ use basalt_vm::launch::{Launch, wait_for_socket};
 /// Where packages install virtiofsd, outside the search path.
 const PROGRAM_PATHS: [&str; 3] = ["/usr/libexec/virtiofsd", "/usr/lib/qemu/virtiofsd", "/usr/lib/virtiofsd"];
 
-/// Script that bind-mounts the directory, then runs the server. Other guests may write to its parents, so the script
-/// checks that the path has no symbolic link. It mounts its working directory, which cannot be swapped after the check.
+/// Script that bind-mounts the exported directory, then runs the server. Its arguments are the directory, the mount
+/// point, the mount options and the server's command. Other guests may write to the directory's parents, so the script
+/// enters the directory and checks that its path has no symbolic link. It then mounts the working directory, which
+/// cannot be swapped after the check.
 const MOUNT_SCRIPT: &str = r#"source=$1 place=$2 options=$3; shift 3
 cd -P "$source"; [ "$(pwd -P)" = "$source" ] || { echo "a part of its path is a link" >&2; exit 1; }
 mkdir -p "$place"; mount -c --bind . "$place"; mount -c --make-private "$place"
@@ -31,7 +34,7 @@ pub(crate) fn find_virtiofsd() -> Option<PathBuf> {
     PROGRAM_PATHS.iter().map(PathBuf::from).find(|path| fs::is_file(path)).or_else(|| find_program("virtiofsd"))
 }
 
-/// Socket for the device at a port of the VM with this runtime directory.
+/// Returns the socket for the device at PCIe port `port`. `directory` is the VM's runtime directory.
 pub(crate) fn socket_path(directory: &Path, port: usize) -> PathBuf {
     directory.join(format!("fs{port}.sock"))
 }
@@ -58,7 +61,7 @@ pub(crate) struct Server<'a> {
 }
 
 impl Server<'_> {
-    /// Starts the program, and waits until QEMU can connect.
+    /// Starts virtiofsd, and waits until QEMU can connect.
     pub(crate) async fn start(self, runner: &dyn CommandRunner) -> Result<(), ExecError> {
         let program = find_virtiofsd().ok_or_else(|| ExecError::NotFound { program: "virtiofsd".into() })?;
         let program = program.to_string_lossy().into_owned();
@@ -71,7 +74,8 @@ impl Server<'_> {
             ignore_missing(fs::remove_file(stale_file)).map_err(io_error)?;
         }
         let to_text = |path: &Path| path.to_string_lossy().into_owned();
-        // A private namespace would keep the volumes of other instances mounted, and ZFS could not delete them.
+        // With slave propagation, the host's unmounts reach the new mount namespace. A private namespace would keep the
+        // volumes of other instances mounted, and ZFS could not delete them.
         let mount_command =
             ["unshare", "--mount", "--propagation=slave", "/bin/sh", "-ec", MOUNT_SCRIPT, "sh"].map(str::to_owned);
         let options = if self.readonly { "ro" } else { "rw" };

@@ -35,7 +35,7 @@ pub struct NodeMembership {
     pub cluster_listen_address: SocketAddr,
     /// Allows only one attempt to bootstrap or join at a time.
     pub attempt_lock: tokio::sync::Mutex<()>,
-    /// Receives each new identity of this node.
+    /// Receives each new identity of this node: its id, key and certificates.
     pub identity_sender: tokio::sync::watch::Sender<Option<Arc<NodeIdentity>>>,
 }
 
@@ -65,6 +65,7 @@ fn split_address(address: &str) -> Result<(String, u16), PortError> {
 }
 
 impl NodeMembership {
+    /// Returns the facts that this node announces to the cluster about itself, such as its addresses and capabilities.
     fn announcement(&self, api_address: &str) -> Result<Announcement, PortError> {
         let (host, port) = split_address(api_address)?;
         Ok(self.capabilities.announcement(
@@ -73,7 +74,8 @@ impl NodeMembership {
         ))
     }
 
-    /// Waits until the leader has reached this member. Until then, this node would answer from an empty state.
+    /// Waits until the leader has replicated this node's member record to it. Before that, the node would answer
+    /// requests from an empty state.
     async fn wait_for_leader(&self) -> Result<StateView, PortError> {
         let local_member = self.raft.raft_status().local_id;
         let membership_replicated = async {
@@ -117,18 +119,19 @@ impl Membership for NodeMembership {
         let announcement = self.announcement(&settings.api_address)?;
         let cluster_id = uuid::Uuid::new_v4();
         let (host, _) = split_address(&settings.api_address)?;
-        let names = [settings.name.to_string(), host.trim_start_matches('[').trim_end_matches(']').to_owned()];
-        let secrets = pki::make_secrets(cluster_id, &names).map_err(internal_error)?;
+        let certificate_names =
+            [settings.name.to_string(), host.trim_start_matches('[').trim_end_matches(']').to_owned()];
+        let secrets = pki::make_secrets(cluster_id, &certificate_names).map_err(internal_error)?;
         let id = NodeId(1);
-        let request = pki::node_request(&settings.name).map_err(internal_error)?;
-        let certificate = pki::sign_node(&secrets, &request.csr, id, &settings.name).map_err(internal_error)?;
+        let key_and_csr = pki::node_request(&settings.name).map_err(internal_error)?;
+        let certificate = pki::sign_node(&secrets, &key_and_csr.csr, id, &settings.name).map_err(internal_error)?;
         let identity = NodeIdentity {
             node_id: id,
             cluster_id,
-            key: request.key,
+            key: key_and_csr.key,
             certificate: certificate.clone(),
             ca_certificate: secrets.ca_certificate.clone(),
-            // No key for a rotation of the CA is prepared.
+            // A second key and certificate exist only during a rotation of the CA.
             next_key_and_certificate: None,
         };
         let now = self.clock.now();
@@ -141,6 +144,7 @@ impl Membership for NodeMembership {
             // The first member has redeemed no join token, and the cluster does not await its first response.
             join_secret_hash: None,
             awaits_first_contact: false,
+            // The member is not evacuated, and no evacuation plan assigns its instances to other members.
             duty: Duty::Active,
             evacuation_order: None,
             planned_members: Default::default(),
@@ -169,13 +173,14 @@ impl Membership for NodeMembership {
         let announcement = self.announcement(&settings.api_address)?;
         let identity = join::request_admission(&self.identity_dir, &ticket, settings.name, announcement).await?;
         self.raft.start_member(identity).await.map_err(internal_error)?;
+        // The identity is on disk, so the saved data for repeating the join request is not needed.
         join::remove_attempt(&self.identity_dir);
         self.identity_sender.send_replace(self.raft.identity());
         self.wait_for_leader().await.map(drop)
     }
 
     async fn remove(&self, node: NodeId, force: bool) -> Result<(), PortError> {
-        // The member's recorded health can be `cluster.offline_threshold` old, so probe the member itself.
+        // The member's recorded health can be out of date by up to `cluster.offline_threshold`, so probe the member.
         if force && (node == self.raft.raft_status().local_id || cluster_port_answers(node, &self.peers).await) {
             return Err(PortError::Conflict(
                 "the member still answers, and force would forget its instances and volumes while they run: evacuate it \

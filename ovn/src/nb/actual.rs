@@ -1,5 +1,6 @@
 //! Indexes the rows that this cluster owns in a snapshot of the northbound database. Such a row ("our row") has two
-//! tags in `external_ids`: the cluster's id, and a key that identifies the row's purpose.
+//! tags in `external_ids`: the owner tag with the cluster's id, and a key that identifies the row's purpose. A missing
+//! row is a desired row whose key no row in the database has.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -27,6 +28,7 @@ pub struct ActualRows<'a> {
     /// Rows whose key another row has too, each with that key. The row with the lowest UUID is the primary and is in
     /// `rows`.
     duplicates: BTreeMap<(Table, Uuid), (&'a str, ActualRow<'a>)>,
+    /// The key of each of our rows, including duplicates.
     keys: HashMap<(Table, Uuid), &'a str>,
     /// Rows without an owner tag.
     untagged: Vec<(Table, ActualRow<'a>)>,
@@ -77,8 +79,8 @@ impl<'a> ActualRows<'a> {
         self.adopt_untagged(desired);
     }
 
-    /// In tables with unique names, treats the row that has the name of a missing row as that row, whatever its key: a
-    /// second one cannot be created, and foreign rows may refer to the existing one.
+    /// In tables with unique names, gives the key of a missing row to our existing row with the same name. A second row
+    /// with that name cannot be created, and the existing row is not replaced because foreign rows may refer to it.
     fn adopt_by_unique_name(&mut self, desired: &'a Rows) {
         let uniquely_named_rows = desired.iter().filter(|(id, _)| id.table.has_unique_name());
         let missing_rows = uniquely_named_rows.filter(|(id, _)| self.uuid(id.table, &id.key).is_none());
@@ -103,7 +105,8 @@ impl<'a> ActualRows<'a> {
         }
     }
 
-    /// Matches untagged rows by their name, or, without one, by all their values.
+    /// Adopts untagged rows that match a missing row: by their name or, for ACLs and in tables without a name column,
+    /// by all their values.
     fn adopt_untagged(&mut self, desired: &'a Rows) {
         if self.untagged.is_empty() {
             return;
@@ -166,7 +169,7 @@ impl<'a> ActualRows<'a> {
 }
 
 impl ActualRow<'_> {
-    /// The value of a column; `None` if it was not requested.
+    /// The value of a column; `None` if the snapshot does not include that column.
     pub fn column(&self, name: &str) -> Option<&Datum> {
         self.columns.get(name)
     }
@@ -183,6 +186,7 @@ fn signature<'a>(table: Table, column_value: impl Fn(&str) -> Option<&'a Datum>)
     values.collect()
 }
 
+/// The value of a desired row's column, unless the column holds references to other rows.
 fn plain_value<'a>(row: &'a DesiredRow, column: &str) -> Option<&'a Datum> {
     match row.value(column) {
         Some(Value::Plain(datum)) => Some(datum),

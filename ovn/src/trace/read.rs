@@ -18,7 +18,7 @@ struct Flow {
 }
 
 /// Parses the output of `ovn-trace` up to the packet's outcome. If the packet is copied, as in a broadcast, the first
-/// copy that arrives counts.
+/// copy that reaches a destination determines the outcome.
 pub fn read(text: &str, names: &Names) -> PacketPath {
     let mut reader = Reader {
         names,
@@ -107,7 +107,7 @@ impl Reader<'_> {
             return Some(PacketOutcome::Rejected { by: self.dropped_by() });
         }
         if line == "drop;" {
-            // One dropped copy of a broadcast says nothing about the others.
+            // The request for a neighbour's address is a broadcast. If one copy is dropped, others may still arrive.
             let is_broadcast = self.unresolved_neighbour.is_some();
             return (!is_broadcast).then(|| PacketOutcome::Dropped { by: self.dropped_by() });
         }
@@ -120,6 +120,8 @@ impl Reader<'_> {
         let assigned_value = |name: &str| line.strip_prefix(name)?.strip_prefix(" = ")?.strip_suffix(';');
         let table = self.flow.table.as_str();
         match table {
+            // With these actions an access list allows the packet: `reg0[1]` commits the connection to conntrack, and
+            // `reg8[16]` is the verdict "allow" in newer versions of OVN.
             "ls_in_acl" | "ls_out_acl" if line.starts_with("reg0[1] =") || line == "next;" => {
                 self.record_allowing_rule()
             }
@@ -129,11 +131,13 @@ impl Reader<'_> {
                 self.has_router_answered = true;
             }
             "lr_in_ip_routing" => {
+                // OVN stores the next hop in the register `reg0` for IPv4, and in `xxreg0` for IPv6.
                 if let Some(hop) = assigned_value("reg0").or_else(|| assigned_value("xxreg0")) {
                     self.next_hop = (hop.parse::<std::net::IpAddr>().is_ok()).then(|| hop.to_owned());
                 }
                 if let Some(port) = assigned_value("outport") {
                     let port = port.trim_matches('"');
+                    // The name of a logical router port (`lrp`) shows whether it leads to the uplink or a peer network.
                     let local_direction = if port.ends_with("-lr-lrp-ext") { "to the uplink" } else { "inside" };
                     let direction = if port.contains("-lr-lrp-peer-") { "to a peer" } else { local_direction };
                     let hop = self.next_hop.as_ref().map(|hop| format!(", next hop {hop}")).unwrap_or_default();
@@ -168,6 +172,7 @@ impl Reader<'_> {
 
     fn leave_datapath(&mut self, port: &str, kind: &str) -> Option<PacketOutcome> {
         match (kind, self.unresolved_neighbour.take()) {
+            // A patch port leads to another datapath, where the trace continues.
             ("patch", unresolved_neighbour) => {
                 self.unresolved_neighbour = unresolved_neighbour;
                 None
@@ -175,7 +180,7 @@ impl Reader<'_> {
             ("localnet", Some(neighbour)) => Some(PacketOutcome::AwaitsNeighbour { neighbour }),
             ("localnet", None) => Some(PacketOutcome::LeftThroughUplink { port: port.to_owned() }),
             (_, Some(neighbour)) => Some(PacketOutcome::AwaitsNeighbour { neighbour }),
-            // The reply from the router itself arrives.
+            // The delivered packet is the router's reply, not the original packet.
             _ if self.has_router_answered => Some(PacketOutcome::AnsweredByRouter),
             _ => Some(PacketOutcome::Delivered { port: port.to_owned() }),
         }

@@ -2,12 +2,18 @@
 //!
 //! ```text
 //!   archive      export and import of files in the format of LXD and Incus
-//!   sender --> targets --> repository --> store: dir | s3 | a directory on another member
+//!
+//!   Scheduled backups, from the top layer to the bottom:
+//!   sender       sends the backups of this member's instances and volumes
+//!   targets      opens backup targets
+//!   repository   stores backups as encrypted objects
+//!   store        reads and writes objects in a local directory, on S3, or in a directory on another member
 //! ```
 //!
 //! **Invariants.** A backup is complete, or it does not exist. Files and stored objects are untrusted input.
 //!
-//! **Failure.** Every call may be repeated after a crash; the next run removes what an interrupted one has left.
+//! **Failure.** Every call may be repeated after a crash; the next backup removes the data that an interrupted backup
+//! has left.
 //!
 //! **Out of scope.** The schedule: see `basalt_controller::backup_schedule`. `node/docs/backup-format.md` describes the
 //! repository.

@@ -47,7 +47,8 @@ impl Growth {
             }
             Some(_) | None => lowest_threshold,
         };
-        // Hysteresis: the warning begins at one day until the pool is full, and ends at two.
+        // Hysteresis: the warning begins when the pool would be full within one day, and ends when it would last for
+        // two days. It is given only while less than 50% of the pool is free.
         let days = if self.is_full_soon { 2 } else { 1 };
         let rate = self.fill_rate();
         self.is_full_soon = rate > 0 && is_below(50) && free_bytes / rate < days * DAY_SECS;
@@ -85,7 +86,8 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// Adds samples of a pool of 1000 GiB, one every five minutes.
+    /// Adds samples of a pool of 1000 GiB, one every five minutes. `free` is in GiB. Returns the time of the next
+    /// sample.
     fn fill(growth: &mut Growth, start: Instant, free: impl IntoIterator<Item = u64>) -> Instant {
         let mut at = start;
         for free in free {
@@ -122,7 +124,7 @@ mod tests {
     fn a_pool_that_fills_steadily_is_reported_before_it_is_full() {
         let mut growth = Growth::default();
         let start = Instant::now();
-        // 24 GiB an hour: it is full in 25 hours at first.
+        // The pool fills at 24 GiB an hour, so its initial 600 GiB last for 25 hours.
         let at = fill(&mut growth, start, (0..=12).map(|step| 600 - 2 * step));
         assert_eq!((growth.fill_rate(), growth.space_warning()), (24 * GIB / 3600, None));
         let at = fill(&mut growth, at, (13..=72).map(|step| 600 - 2 * step));

@@ -3,11 +3,17 @@
 //! A member claims a volume to become its holder, the only member that may write to it. Claims are keys in the volume's
 //! register, a key-value store in the shared storage. The register also has the manifest, which lists the volume's
 //! images. The record is this member's local copy of that state. Custody is the access that the cluster state grants
-//! this member: to hold the volume, to join it, to discard its data up to an epoch, or to delete it.
+//! this member: to hold the volume, to join it, to discard its data up to an epoch, or to delete it. The custodian
+//! looks up the custody.
+//!
+//! To join a volume is to open it as the target of a live migration, without claiming it. A client is a Ceph client
+//! that has opened one of the volume's images, and its address is a key in the register. Here, to fence a former holder
+//! is to stop its writes: its clients are put on Ceph's blocklist or, in a shared directory, the next holder waits for
+//! its file locks. The export is the file or block device through which this host presents the volume's image.
 //!
 //! ```text
 //!   former holder   its guest has ended --> release: flush, close, remove its keys
-//!   next holder     waits for that, if it can be expected --> claim: add its key, fence former writers, commit
+//!   next holder     waits for the release, if one is expected --> claim: add its key, fence writers, write manifest
 //!   live migration  the target joins: it only records its client, and claims after the guest has resumed
 //! ```
 //! Volumes are claimed when they are first used, so the agent treats them like local ones.
@@ -28,7 +34,7 @@ use crate::register::{self, Entry, Key};
 
 /// How long an online member may take to flush and release a volume before it is fenced.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long to wait until a client's watch has expired. Ceph keeps the watch of a client that has ended for 30 s.
+/// How long to wait until a client's watch on an RBD image has expired. Ceph keeps it for 30 s after the client ends.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The kind of access that a call needs to a volume.
@@ -103,13 +109,13 @@ impl LockedVolume<'_> {
         if !is_joined && old_record.manifest.is_some() {
             // The record is from an earlier claim, whose guest is about to be destroyed. Other members may have changed
             // the volume since.
-            // The export is the file or block device through which this host presents the volume's image.
             self.export().force_close().await?;
             self.release().await?;
         }
         let keys = self.supersede_holders(epoch).await?;
         let Some(manifest) = self.read_manifest(&keys).await? else { return self.release().await };
-        // A live migration does not wait: the source has stopped writing, and the guest on this member holds the lock.
+        // In a shared directory, wait for former writers to unlock the image file. After a live migration there is no
+        // wait: the source has stopped writing, and the guest on this member holds the lock.
         if let (Fence::Locks(directory), false) = (self.pool.backend.fence(), is_joined) {
             directory.await_writers(&manifest.current_state.image).await?;
         }
@@ -139,7 +145,7 @@ impl LockedVolume<'_> {
         let is_former =
             |key: &&Key| key.node().is_some_and(|key_node| key.epoch < epoch || key.epoch == epoch && key_node != node);
         self.fence_and_remove(keys.iter().filter(is_former).collect()).await?;
-        // Continue the register's sequence numbers: the local record may have been lost with the state directory.
+        // Continue the register's manifest numbering: the local record may have been lost with the state directory.
         if let Some(Key { entry: Entry::Manifest(sequence), .. }) = register::latest_manifest_key(&keys)
             && *sequence > self.local_record().commit_sequence
         {
@@ -206,7 +212,7 @@ impl LockedVolume<'_> {
             return self.release().await;
         }
         self.export().discard().await?;
-        // The register is not written before the images are removed, as the pool may be full.
+        // Nothing is written to the register until the images are removed, because writes fail if the pool is full.
         let (own_clients, _) = self.fence_killed_clients().await.unwrap_or_else(|error| {
             tracing::debug!(volume = %self.id, %error, "its clients are fenced like those of other members");
             (Vec::new(), Vec::new())
@@ -219,6 +225,7 @@ impl LockedVolume<'_> {
             keys.iter().filter(|key| !own_clients.contains(key)).filter_map(Key::address).collect();
         self.fence_clients(&clients).await?;
         let started_at = Instant::now();
+        // The closure passed to `remove_images` selects the images to keep: none.
         loop {
             match self.remove_images(max_epoch, |_| false).await {
                 // Clients of temporary images are not recorded, so they cannot be fenced. A client that has crashed
@@ -240,7 +247,8 @@ impl LockedVolume<'_> {
 
     /// Removes the local directories and the record of a closed volume.
     async fn remove_local_state(&self) -> Result<(), Error> {
-        // Clear the manifest first, so that a partly removed directory is never saved to the register.
+        // Clear the manifest first, so that the partly removed directory of the disk's small files is never archived in
+        // the register.
         self.set_record(Some(Record { manifest: None, unpacked_archive: None, ..self.local_record() })).await?;
         self.export().remove().await?;
         self.pool.activity.lock().remove(&self.id);

@@ -1,6 +1,6 @@
 //! Local records of the volumes that this member holds, that is, has claimed for writing. Only the holder changes a
-//! volume's manifest (the list of its images and snapshots), so its record is authoritative. The register is the
-//! volume's key-value store in the shared storage.
+//! volume's manifest (the list of its images and snapshots), so the holder's record is authoritative. The register is
+//! the volume's key-value store in the shared storage. To commit a manifest is to write it to the register.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,24 +17,26 @@ use crate::manifest::{ArchiveName, Manifest};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Epoch of this member's keys in the register. After a failed rebuild, it is above the manifest's.
+    /// Epoch of this member's keys in the register. It is higher than the manifest's epoch after a failed attempt to
+    /// recreate the volume under a new epoch.
     pub(crate) epoch: Epoch,
-    /// Sequence number of the last commit of a manifest that was attempted.
+    /// Sequence number of the last attempt to commit a manifest.
     #[serde(rename = "sequence")]
     pub(crate) commit_sequence: u64,
     /// Whether the last commit failed and may still have written its manifest to the register.
     #[serde(rename = "is_in_doubt")]
     pub(crate) is_commit_in_doubt: bool,
-    /// Whether the volume is only open for a live migration, and not claimed yet.
+    /// Whether this member has joined the volume: it has opened the volume as the target of a live migration, but has
+    /// not claimed it yet.
     #[serde(rename = "is_joined")]
     pub(crate) is_joined_for_migration: bool,
     /// `None` while the volume is being claimed, created or destroyed.
     pub(crate) manifest: Option<Manifest>,
-    /// The archive of small files (such as firmware state) that the directory of a disk was unpacked from, or last
-    /// saved as.
+    /// The small files that belong to a VM's disk, such as its firmware state, are stored as an archive in the
+    /// register, and unpacked into a local directory. This is the archive that was last unpacked or saved.
     #[serde(rename = "unpacked")]
     pub(crate) unpacked_archive: Option<ArchiveName>,
-    /// Digest of the names, sizes and times in that directory when it was unpacked or saved.
+    /// Digest of the names, sizes and times of the files in that local directory when it was unpacked or saved.
     #[serde(rename = "digest")]
     pub(crate) files_digest: u64,
 }

@@ -18,7 +18,8 @@ pub struct SentState {
     pub(super) stream: Vec<u8>,
 }
 
-/// Reads the selected snapshots, oldest first, and then the selected point.
+/// Returns the streams of the selected snapshots, oldest first, and then the stream of `selection.content_point`: the
+/// state that becomes the current content of the copy.
 pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Result<Vec<SentState>, Error> {
     let snapshots = selection.snapshots.iter().map(|(old_id, new_id)| (Point::Snapshot(*old_id), Some(*new_id)));
     let mut states = Vec::new();
@@ -33,18 +34,20 @@ pub async fn send(store: &Store, from: VolumeId, selection: &Selection) -> Resul
     Ok(states)
 }
 
-/// Builds a volume from the states that [`send`] has returned.
+/// Builds a volume from the states that [`send`] has returned, and returns the paths at which it is attached.
 pub async fn receive(store: &Store, to: &NewVolume, states: &[SentState]) -> Result<Attached, Error> {
     let mut build = match store.streams.build(to, None).await? {
         BuildStart::AlreadyComplete(attached) => return Ok(attached),
         BuildStart::New(build) => build,
     };
     for state in states {
-        // The argument `false` discards the content of the previous state, because each stream is a full one.
-        let target = build.begin_state(false, state.disk_size).await?;
-        delta::receive_changes("test pool", &target, &mut state.stream.as_slice(), &Progress::new()).await?;
+        // Each stream is a full one, so the content of the previous state is discarded.
+        let keeps_content = false;
+        let destination = build.begin_state(keeps_content, state.disk_size).await?;
+        delta::receive_changes("test pool", &destination, &mut state.stream.as_slice(), &Progress::new()).await?;
         if let Some(snapshot) = state.snapshot {
-            build.snapshot(snapshot, snapshot.into()).await?;
+            let state_guid = snapshot.into();
+            build.snapshot(snapshot, state_guid).await?;
         }
     }
     build.finish().await

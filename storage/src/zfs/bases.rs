@@ -1,13 +1,17 @@
 //! Backup bases. A base is the snapshot of a disk from its last backup, which ZFS needs to report what has changed
 //! since. Each series of backups has its own base. When the user removes that snapshot, it is hidden instead of
-//! destroyed.
+//! destroyed. To release a base is to remove its property `basalt:base`, or to destroy it if it is hidden.
 //!
 //! ```text
-//!   <id>@snap-S --keep--> with basalt:base=<series> --remove--> <id>@kept-* --release--> no property --> destroyed
+//!   <id>@snap-S                            a snapshot of the volume <id>
+//!   <id>@snap-S, basalt:base=<series>      after a backup has made it the base of a series
+//!   <id>@kept-*, basalt:base=<series>      hidden, after the user has removed it
+//!   <id>@kept-*                            released; destroyed as soon as it has no clones
 //! ```
-//! **Failure.** Each step is one command. A hidden snapshot without the property, or outside `instances`, is removed by
-//! the next garbage collection. A missing or outdated base only costs a complete read of the disk, because the
-//! checksums of a backup are reused only with the snapshot that they were computed from.
+//! **Failure.** Each step is one command. The next garbage collection removes a hidden snapshot that lacks the
+//! property, or that is not below the dataset `instances`, which holds the volumes. A missing or outdated base only
+//! costs a complete read of the disk, because the checksums of a backup are reused only with the snapshot that they
+//! were computed from.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +30,7 @@ use super::{ZfsStore, argv};
 use crate::changed_blocks::{ChangedBlocks, ChangedPieces};
 use crate::{Error, Space, TreeView, disk};
 
-/// The number of the ZFS object that holds a zvol's data. For a file, it is the inode number.
+/// The number of the ZFS object that holds a zvol's data. For a disk file, the object number is its inode number.
 const ZVOL_OBJECT: u64 = 1;
 /// Bases are released when less than 1/`MIN_FREE_DIVISOR` of the pool is free, so that guests get the space.
 const MIN_FREE_DIVISOR: u64 = 10;
@@ -81,7 +85,8 @@ impl ZfsStore {
             .sum())
     }
 
-    /// Implements `Snapshots::changed_blocks`.
+    /// Returns the blocks of the disk that differ between `snapshot`, which is opened as `view`, and the base of
+    /// `series`. Returns `None` if the volume has no disk. Implements `Snapshots::changed_blocks`.
     pub(super) async fn compare_with_base(
         &self,
         id: VolumeId,
@@ -140,7 +145,8 @@ impl ZfsStore {
         guid.ok_or_else(|| Error::not_found(format!("snapshot {snapshot}")))
     }
 
-    /// Finds the changed blocks of a disk by parsing the incremental send stream between two snapshots.
+    /// Finds the changed blocks of a disk by parsing the incremental send stream between two snapshots. `increment`
+    /// identifies the snapshots and the disk's object in that stream.
     async fn read_changed_pieces(
         &self,
         base: &str,

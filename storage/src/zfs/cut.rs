@@ -1,10 +1,10 @@
 //! The parts of a volume's `zfs send` stream, and where its transfer was interrupted. A volume with a zvol is sent as
-//! two parts.
+//! two parts: its file system dataset, and the zvol.
 
 use super::names;
 use basalt_model::SnapshotId;
 
-/// A stream that was interrupted while this part of `snapshot` was being received.
+/// The position at which a stream was interrupted: `part` of `snapshot` was being received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Interruption {
     pub(super) snapshot: SnapshotId,
@@ -20,7 +20,7 @@ pub(super) enum StreamPart {
 }
 
 impl StreamPart {
-    /// The prefix of resume tokens for this part.
+    /// The letter that Basalt puts before a ZFS resume token, to record which part the token resumes.
     pub(super) fn token_prefix(self) -> char {
         match self {
             StreamPart::Volume => 'v',

@@ -98,6 +98,8 @@ async fn log_in_with_password(client: &Client, user: &str) -> Result<Credential>
     let mut request =
         LoginPost { name: user.into(), password: terminal::read_secret("Password")?, ..LoginPost::default() };
     let (mut result, mut credential) = client.log_in(&request).await?;
+    // Without a credential in the response, the server requires a second factor. It sends a new TOTP secret if the user
+    // must enrol first.
     if credential.is_none() {
         (request.totp_secret, request.code) = match result.totp {
             Some(totp) => enrol_totp(totp)?,
@@ -129,6 +131,7 @@ pub(crate) async fn logout(context: &Context, args: Logout) -> Result<()> {
         bail!("you are not logged in to {name}");
     };
     context.conf.set_credential(&name, None)?;
+    // A password login has a session on the server, which is deleted too. Status 401 means that it has already ended.
     if let Credential::Login { .. } = credential {
         let client = context.conf.client_with_credential(remote, Some(&credential))?;
         let delete_result =

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use secrets::SecretScrubber;
 
-/// Name of a member's log file, which is its only file with free text.
+/// Name of a member's log file in the bundle. Of the files about a member, only the log contains free text.
 const LOG_FILE_NAME: &str = "agent.log";
 
 /// Returns the files about a member's own host.
@@ -38,7 +38,8 @@ pub fn host_files(
     [("host.json".to_owned(), format!("{host:#}\n")), (LOG_FILE_NAME.to_owned(), log)].into()
 }
 
-/// Adds the state to the files of the members, and removes secrets from all free text.
+/// Builds a bundle from `checkup` (the findings of `basalt doctor`), `files` (the result of `host_files` for each
+/// member), and descriptions of the cluster state. Removes secrets from all free text.
 pub fn build_bundle(
     state: &ClusterState,
     raft_status: &RaftStatus,
@@ -48,10 +49,10 @@ pub fn build_bundle(
     let mut secrets = SecretScrubber::default();
     let cluster = describe_cluster(state, raft_status, &mut secrets);
     let storage = describe_storage(state, &mut secrets);
-    let guests = describe_instances_and_profiles(state, &mut secrets);
+    let instances = describe_instances_and_profiles(state, &mut secrets);
     let describe_network = |network_record: &Network| json!({"name": network_record.name, "project": network_record.project, "type": network_record.kind.as_str(), "config": secrets.redact_config(&network_record.config)});
     let networks: Value = state.networks.values().map(describe_network).collect();
-    // Free text is scrubbed last, because the steps above collect the secrets.
+    // Free text is scrubbed last, because `redact_config` in the calls above collects the secrets that `scrub` removes.
     for finding in &mut checkup.findings {
         finding.what = secrets.scrub(&finding.what);
     }
@@ -60,7 +61,7 @@ pub fn build_bundle(
         .filter(|(name, _)| name.ends_with(LOG_FILE_NAME))
         .for_each(|(_, text)| *text = secrets.scrub(text));
     let warnings = describe_warnings(state, &secrets);
-    let documents = [("cluster", cluster), ("storage", storage), ("instances", guests), ("networks", networks)];
+    let documents = [("cluster", cluster), ("storage", storage), ("instances", instances), ("networks", networks)];
     let documents = documents.into_iter().chain([("warnings", warnings)]);
     files.extend(documents.map(|(name, content)| (format!("{name}.json"), format!("{content:#}\n"))));
     Bundle { checkup, files }
@@ -70,6 +71,7 @@ fn describe_cluster(state: &ClusterState, raft_status: &RaftStatus, secrets: &mu
     let mut members = Vec::new();
     let mut projects = Vec::new();
     for member in state.members.values() {
+        // A member announces the facts about its own host. Its `duty` says whether it is active or evacuated.
         let announcement = &member.announced;
         members.push(json!({
             "id": member.id, "name": member.name, "health": member.health, "duty": member.duty, "roles": member.roles,

@@ -12,7 +12,7 @@ use basalt_types::manual;
 
 use crate::doctor::members::{HostCheckResponse, HostCheckResponses};
 
-/// Returns the check that reports a type of warning, and what to do beyond what the message says.
+/// Returns the name of the `basalt doctor` check under which a kind of warning is reported, and the remedy to suggest.
 fn check_and_remedy(kind: Kind) -> (&'static str, String) {
     match kind {
         Kind::OfflineMember => ("members", format!("see `basalt cluster list` and {}", manual::path("operate.md"))),
@@ -35,6 +35,8 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
     }
 }
 
+/// Returns the findings for the unresolved warnings. `answers` has each member's response to the request to check its
+/// own host. A `Cause` identifies a warning by its kind, member, project and the URL of its object (`entity`).
 pub(crate) fn findings_from_open_warnings(
     state: &ClusterState,
     raft_status: &RaftStatus,
@@ -76,7 +78,8 @@ fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
     is_of_offline_member && cause.kind == Kind::StandbyCopy
 }
 
-/// Whether the answer of the member that a warning is about already reports the problem, or shows that it is gone.
+/// Whether the host check of the affected member (`answer`) makes a warning redundant: the check either reports the
+/// same problem, or shows that the problem is gone.
 fn is_covered_by_host_check(cause: &Cause, message: &str, answer: Option<&HostCheckResponse>) -> bool {
     match (answer, cause.kind) {
         (Some(HostCheckResponse::Unanswered(_)), Kind::OfflineMember) => true,

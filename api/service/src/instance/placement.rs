@@ -20,7 +20,8 @@ use crate::outcome::{self, ObjectResult};
 pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     let Some(Placed { cause, previous_owner: source_member, why }) = instance.pending.placement_reason.as_deref()
     else {
-        // An instance with the highest epoch 0 has never been moved or rebuilt.
+        // `highest_epoch` is the last epoch assigned to a move or rebuild, so 0 means that there has been neither. An
+        // `External` origin means that another program or server sent the instance's content.
         let is_imported = instance.spec.origin == Origin::External && instance.pending.highest_epoch == Epoch(0);
         let cause = "import".into();
         let message = "Imported on this member".into();
@@ -29,6 +30,7 @@ pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     let source_member = source_member.and_then(|node| call.view.members.get(&node));
     let source_member = source_member.map_or("a former member", |member| member.name.as_str());
     // Evacuations, rebalancing and failover record no reason per instance, so each has a fixed default reason.
+    // `Some("")` shows only the scheduler's recorded explanation (`why`), and `None` shows no reason at all.
     let (cause, message, default_reason) = match cause {
         Cause::Creation => ("creation", "Placed here when it was created".into(), Some("")),
         Cause::Target => ("target", "Chosen with --target".into(), None),
@@ -48,12 +50,14 @@ pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     Some(Placement { cause: cause.into(), message, reason: reason.unwrap_or_default().into() })
 }
 
-/// Previews a creation on a copy of the state.
+/// Returns the member on which a new instance would be placed, or why no member suits it. The instance is created only
+/// in a copy of the cluster state.
 pub fn plan(call: &Call, mut body: Post) -> ObjectResult<Plan> {
     call.forward_to_leader()?;
     if body.source.kind == "migration" || body.source.refresh {
         return Err(Error::invalid("source", "only a new instance from an image, a copy or none can be planned"));
     }
+    // An image from another server is not downloaded for a plan, so plan an instance with an empty root disk instead.
     if resolve_remote_image(call, &mut body.source, &body.kind)?.is_some() {
         body.source = Source { kind: "none".into(), ..Source::default() };
     }

@@ -1,4 +1,5 @@
-//! Describes the volume that is sent to another server.
+//! Builds the `Payload` of a migration: the description of the volume that is sent to another server. The volume is
+//! the root disk of an instance (`Record::Root`), or a storage volume (`Record::Custom`).
 
 use basalt_model::backup::Subject;
 use basalt_model::instance::{Instance, Kind};
@@ -24,16 +25,18 @@ pub(super) fn build_payload(
         Record::Root(instance) => kind_for_instance(instance.spec.kind),
         Record::Custom(custom_volume) => kind_for_custom_volume(custom_volume.content),
     };
+    // Whether a running container may write to the files during the transfer.
     let is_running = payload_kind == PayloadKind::Container
         && source_snapshot.is_none()
         && volume.instance().is_some_and(Instance::is_running_or_frozen);
-    let (config, snapshots) = describe_for_export(view, volume, &saved_configuration(volume, source_snapshot), |_| {
-        source_snapshot.is_none() && !without_snapshots
-    });
+    let includes_snapshots = source_snapshot.is_none() && !without_snapshots;
+    let (config, snapshots) =
+        describe_for_export(view, volume, &saved_configuration(volume, source_snapshot), |_| includes_snapshots);
     Ok(Payload { payload_kind, volume: volume.id, pool, source_snapshot, snapshots, config, is_running })
 }
 
-/// Returns the configuration that `source_snapshot` has saved, or the current one if that is `None`.
+/// Returns the configuration of the instance or storage volume (a `Subject`) as it was saved with `source_snapshot`.
+/// Without a snapshot, returns the current configuration.
 fn saved_configuration(volume: Volume<'_>, source_snapshot: Option<SnapshotId>) -> Subject {
     match volume.record {
         Record::Root(instance) => {

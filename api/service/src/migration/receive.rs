@@ -1,8 +1,10 @@
-//! Instances and storage volumes that another server sends: their records first, then their content.
+//! Receives instances and storage volumes from another server. Their records are created in the cluster state first,
+//! and then their content is transferred. In pull mode this member connects to the other server, and in push mode the
+//! other server connects to this member. The client gets its response at these points:
 //!
 //! ```text
-//!  pull   connect, make the records --> response --> content
-//!  push   response with secrets --> the other server connects, make the records --> content
+//!  pull   connect, create the records --> response --> content
+//!  push   response with the websockets' secrets --> the other server connects, create the records --> content
 //! ```
 
 use async_trait::async_trait;
@@ -23,7 +25,7 @@ use crate::outcome::{self, OperationResult, Outcome};
 /// A request to receive an instance or a volume from another server.
 #[async_trait]
 pub(crate) trait ReceiveRequest: Send + Sync + Sized + 'static {
-    /// State of the new or refreshed object while its content is transferred.
+    /// What `create_records` passes on to `await_content` about the new or refreshed instance or volume.
     type Record: Send + 'static;
 
     fn payload_kind(&self) -> PayloadKind;
@@ -33,7 +35,7 @@ pub(crate) trait ReceiveRequest: Send + Sync + Sized + 'static {
     /// Runs the checks that need no information from the other server.
     fn check(&self, call: &Call) -> Result<(), Error>;
 
-    /// Chooses among the snapshots that the other server has, and makes the records.
+    /// Chooses among the snapshots that the other server offers, and creates the records in the cluster state.
     async fn create_records(
         &self,
         call: &Call,
@@ -64,7 +66,7 @@ pub(crate) struct PendingRecords<R> {
 pub(crate) async fn receive<W: ReceiveRequest>(call: Call, mode: Mode, request: W) -> Outcome {
     let operation_spec = request.operation_spec(&call)?;
     let payload_kind = request.payload_kind();
-    // The transfer is aborted if the caller loses its rights.
+    // Through this handle, `while_permitted` aborts the transfer if the caller loses its rights.
     let rights_lease = call.rights_lease();
     match mode {
         Mode::Pull(peer) => {
@@ -109,7 +111,7 @@ async fn transfer_content<W: ReceiveRequest>(
     let transfer_result = W::await_content(call, record, delivery, handle).await;
     incoming.report_result(transfer_result.as_ref().err().map(Error::to_string)).await;
     transfer_result?;
-    // The result would overwrite a warning that the operation already has, so include that warning.
+    // The returned metadata would overwrite a warning that the operation already has, so include that warning.
     warnings.extend(
         handle.current_state().metadata.and_then(|metadata| Some(metadata.get("warning")?.as_str()?.to_owned())),
     );

@@ -16,14 +16,14 @@ use crate::error::Error;
 pub enum Outcome {
     /// The change is applied, or the guest is not running.
     Applied,
-    /// The owner has not processed the change yet. The text says when it will.
+    /// The owner has not processed the change yet. The text says when the owner will apply it.
     Delayed(String),
-    /// The owner cannot apply the change, or only at the next start.
+    /// The owner cannot apply the change, or has deferred it until the next start of the guest.
     Unapplied(Reason),
 }
 
-/// Waits for at most `max_wait` until `generation` of an instance's configuration is applied to its running guest. After
-/// that, the owner continues in the background.
+/// Waits for at most `max_wait` until `generation` of an instance's configuration is applied to its running guest. If
+/// the wait times out, the owner still applies the change later.
 ///
 /// # Errors
 /// There is no quorum.
@@ -61,8 +61,8 @@ pub async fn config_applied(
     }
 }
 
-/// Whether the owner had already reported every problem in `reason` for `old_instance`. If so, no later change caused
-/// them.
+/// Whether the owner had already reported every problem in `reason` for `old_instance`, the instance before a change.
+/// If so, the change did not cause these problems.
 pub fn was_reported_before(reason: &Reason, old_instance: &Instance) -> bool {
     reason.problems().iter().all(|problem| was_reported(problem, old_instance))
 }
@@ -71,7 +71,7 @@ fn was_reported(problem: &Problem, old_instance: &Instance) -> bool {
     let Some(old_reason) = old_instance.current_report().and_then(|report| report.reason.as_ref()) else {
         return false;
     };
-    // Compare suffixes, because the first problem may have an introductory prefix.
+    // Compare suffixes, because a reason's first problem may have a prefix: "could not change the running instance".
     old_reason
         .problems()
         .iter()
@@ -79,8 +79,8 @@ fn was_reported(problem: &Problem, old_instance: &Instance) -> bool {
 }
 
 /// Omits from an outcome the problems that the owner had already reported for `old_instance`, except those about keys
-/// and devices that `new_spec` changes. If all problems are old and one is a refusal, the outcome is returned
-/// unchanged, because that refusal may block any change to the guest.
+/// and devices that `new_spec` changes. If all problems are old, and one of them is a failure and not just a change
+/// deferred until the next start, the outcome is returned unchanged: that failure may block any change to the guest.
 pub fn omit_old_problems(outcome: Outcome, old_instance: &Instance, new_spec: &Spec) -> Outcome {
     let Outcome::Unapplied(reason) = &outcome else { return outcome };
     let old_spec = &old_instance.spec;
@@ -127,7 +127,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the outcome with the problems of this text.
+    /// Returns an `Unapplied` outcome with the problems in `text`. `filter` converts the text to a list of problems.
     fn unapplied(text: &str) -> Outcome {
         Outcome::Unapplied(Reason::from(text).filter(|_| true).unwrap())
     }
@@ -177,15 +177,15 @@ mod tests {
             reason: Some(cpu.as_str().into()),
             at: Timestamp(1),
         });
-        let reported = |key: &str, reason: &str| {
+        let outcome_after_setting = |key: &str, reason: &str| {
             let mut after = before.spec.clone();
             after.config.insert(key.to_owned(), "3".to_owned());
             omit_old_problems(unapplied(reason), &before, &after)
         };
         let both = format!("could not change the running instance: {cpu}; {memory}");
-        assert_eq!(reported("limits.cpu", &cpu), unapplied(&cpu));
-        assert_eq!(reported("limits.memory", &cpu), Outcome::Applied);
-        assert_eq!(reported("limits.memory", &both), unapplied(&memory));
+        assert_eq!(outcome_after_setting("limits.cpu", &cpu), unapplied(&cpu));
+        assert_eq!(outcome_after_setting("limits.memory", &cpu), Outcome::Applied);
+        assert_eq!(outcome_after_setting("limits.memory", &both), unapplied(&memory));
         let offline = "saved, but not yet applied on node1: it applies when the member is back online".to_owned();
         let offline = Outcome::Delayed(offline);
         assert_eq!(omit_old_problems(offline.clone(), &before, &before.spec), offline);
@@ -214,8 +214,8 @@ mod tests {
         let reported = |reason: String| omit_old_problems(unapplied(&reason), &before, &after);
         let missing = "device cd: no such file (the log of member node1 has the details)";
         assert_eq!(reported(format!("{old}; {missing}")), unapplied(missing));
-        let waits = "device cd: it comes at its next start";
-        assert_eq!(reported(format!("{waits}; {old}")), unapplied(waits));
+        let deferred = "device cd: it comes at its next start";
+        assert_eq!(reported(format!("{deferred}; {old}")), unapplied(deferred));
         assert_eq!(reported(old.to_owned()), unapplied(old));
     }
 }

@@ -1,4 +1,8 @@
 // Form controls with labels, help texts and error messages.
+//
+// `escapeInvisible` (for a string) and `escapeNode` (for a React node) replace control and bidirectional characters
+// with escapes. `classes` joins its non-empty arguments with spaces. `revealInDialog` scrolls an element of a dialog
+// into view.
 import { ChevronDown, Search } from "lucide-react";
 import { type ReactNode, type Ref, useId } from "react";
 import { ToggleButton, ToggleButtonGroup } from "react-aria-components";
@@ -25,7 +29,7 @@ function normalize(options: readonly Option[]) {
   return options.map((option) => (typeof option === "string" ? { value: option, label: option } : option));
 }
 
-/** Returns the attributes of a control, its label, and the help and error that describe it. */
+/** Returns the attributes of a control, its label, and its `notes`: the error message and the help text. */
 function useField<V>({ label, hideLabel, help, error, required, disabled, autoFocus }: FieldProps<V>) {
   const id = useId();
   const describedBy = classes(Boolean(help) && `${id}-help`, error && `${id}-error`) || undefined;
@@ -57,6 +61,7 @@ interface TextProps extends FieldProps<string> {
   type?: "text" | "password" | "number" | "date" | "datetime-local" | undefined;
   placeholder?: string | undefined;
   autoComplete?: string;
+  /** Uses a monospaced font. */
   mono?: boolean | undefined;
   /** Renders a text area with this many lines. */
   rows?: number | undefined;

@@ -63,18 +63,18 @@ mod tests {
         std::fs::write(&from, &data).unwrap();
         std::fs::File::create(&to).unwrap().set_len(data.len() as u64).unwrap();
         for (max_size, fits) in [(data.len() as u64, true), (2 << 20, false)] {
-            let (mut near, mut far) = pair();
+            let (mut sender, mut receiver) = pair();
             let disk = File::open(&from).await.unwrap();
             let mut copy = File::options().write(true).open(&to).await.unwrap();
             let (_, received) = tokio::join!(
                 async {
-                    let sent = send(&mut near, disk, &|_| ()).await;
-                    drop(near);
+                    let sent = send(&mut sender, disk, &|_| ()).await;
+                    drop(sender);
                     sent
                 },
                 async {
-                    let received = receive(&mut far, &mut copy, max_size, &|_| ()).await;
-                    drop(far);
+                    let received = receive(&mut receiver, &mut copy, max_size, &|_| ()).await;
+                    drop(receiver);
                     received
                 },
             );

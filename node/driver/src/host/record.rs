@@ -1,12 +1,13 @@
 //! The driver's records of an instance, in its runtime directory. A monitor is the engine's process that supervises a
-//! guest.
+//! guest. `prepare`, `inspect` and `destroy` are the driver's methods that write an instance's configuration, find the
+//! status of its guest (an inspection), and remove it from the host.
 //!
 //! ```text
-//!   runtime.json   Stamp: epoch and generation    replaced and synced by prepare: the epoch must survive a host crash
+//!   runtime.json   Stamp: epoch and generation    synced to disk by `prepare`: the epoch must survive a host crash
 //!   run.json       Run: the last start            not synced: a guest without it has not run since the host booted
 //!   starting.json  Run: a start in progress       exists from before the engine starts until run.json has the result
 //!   reboot.json    Run: a copy of run.json or starting.json, left by a guest that reboots itself. It is renamed to
-//!                  starting.json only when it is read, so that the end of an earlier start cannot delete it
+//!                  starting.json only when it is read, because an earlier start deletes starting.json when it ends
 //! ```
 //! After a crash during a start, a later driver finds `starting.json` and knows that it must search for the guest.
 //! Neither `run.json` nor `starting.json` is renamed over an old file: ext4 would then flush the data to disk, which
@@ -24,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::process::Process;
 
-/// Owner epoch of the instance, and the generation its configuration was written from.
+/// The epoch of the instance, and the generation of the spec from which its configuration on this host was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     pub id: InstanceId,
@@ -65,8 +66,9 @@ pub struct Started {
     /// The host's boot id.
     #[serde(rename = "boot")]
     pub boot_id: String,
-    /// The monitor process. `None`, like `init`, if it had already ended when the start returned.
+    /// The monitor process. `None` if it had already ended when the start returned.
     pub monitor: Option<Process>,
+    /// The init process of a container, or the process that runs a VM. `None` in the same case as `monitor`.
     pub init: Option<Process>,
     /// The time of the start.
     #[serde(rename = "at")]
@@ -110,7 +112,8 @@ impl Directory {
         replace_file(&self.file("runtime.json"), &serde_json::to_vec_pretty(stamp)?, 0o644)
     }
 
-    /// `None` if the file was lost or truncated by a host crash: running processes must then be searched for.
+    /// Reads the records of the instance's starts. `None` if a host crash has damaged the file: the caller must then
+    /// search the running processes for the guest.
     pub fn read_run(&self) -> io::Result<Option<Run>> {
         let reboot_file = self.file("reboot.json");
         // This runs at every inspection, and even a failing rename costs more than the existence check.
@@ -259,7 +262,8 @@ mod tests {
         assert!(directory.is_starting().unwrap());
         directory.write_run(None).unwrap();
         assert!(!directory.is_starting().unwrap());
-        // The guest reboots, which stays known once somebody has read it. Scripts of earlier releases write the second.
+        // The guest reboots itself. This counts as a start in progress, before and after `read_run` has consumed
+        // `reboot.json`. The reboot scripts of earlier releases write the second of the two records below.
         let me = Process::find(std::process::id());
         let last = Started { start_number: 1, boot_id: "a".into(), monitor: me, init: me, started_at: Timestamp(5) };
         directory.write_run(Some(last.clone())).unwrap();

@@ -1,4 +1,5 @@
-//! Loads the access lists of bridges.
+//! Loads the access lists (network ACLs) of bridges into nftables. Each table has a `StateDirectory`, which records the
+//! script that was last loaded into it.
 //!
 //! Access lists can have thousands of rules, so they have nftables tables and a lock of their own, and a guest without
 //! lists never waits for them to load.
@@ -45,6 +46,7 @@ impl Host {
 
     /// Makes the access lists of an existing bridge, if it has any, see the traffic between its ports.
     pub(super) async fn apply_acls_between_ports(&self, bridge: &IfName) -> Result<(), Error> {
+        // The bridge has access lists if a script has been loaded into its `inet` table.
         let [family, _] = FAMILIES;
         if table(family, &StateDirectory::for_acls(&self.state_dir, bridge).subdirectory(family), bridge)
             .last_loaded_script()?
@@ -59,9 +61,10 @@ impl Host {
     pub(super) async fn enable_br_netfilter(&self, bridge: &IfName) -> Result<(), Error> {
         if !sysctl::can_filter_bridged() {
             let modprobe_result = self.runner.run(Invocation::new("modprobe").arg("br_netfilter")).await;
-            let mistake =
+            let explanation =
                 "ACLs and restricted projects need the kernel module br_netfilter: install and load it".to_owned();
-            modprobe_result.map_err(|_| Error::PartlyApplied { bridge: bridge.clone(), mistake })?;
+            modprobe_result.map_err(|_| Error::PartlyApplied { bridge: bridge.clone(), mistake: explanation })?;
+            // By default the module filters all bridges of the host. Turn that off, and enable it per bridge below.
             sysctl::exempt_other_bridges(bridge);
         }
         netlink::enable_bridge_netfilter(bridge)

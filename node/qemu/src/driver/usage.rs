@@ -26,7 +26,7 @@ impl QemuDriver {
             let mut qmp = Qmp::connect(&self.directory(id).file("qmp.sock"), QEMU_TIMEOUT).await?;
             Ok::<_, QmpError>((query_memory_size(&mut qmp).await?, qmp.run(&QueryBlockstats {}).await?))
         };
-        // If QEMU is busy, this sample uses the boot memory and has no disk counters.
+        // If QEMU is busy, this sample reports the memory size at boot and has no disk counters.
         let (memory_total, stats) = query.await.unwrap_or((record.boot_memory_bytes, Vec::new()));
         Ok(Usage {
             memory_total,
@@ -39,10 +39,10 @@ impl QemuDriver {
         })
     }
 
-    /// Records whether the guest agent of a running VM is ignored, that is, not queried for measurements.
+    /// Stores in the record of a running VM whether its guest agent must not be queried for metrics.
     pub(super) fn record_skips_agent_metrics(&self, guest: &GuestSpec) -> Result<(), Error> {
-        let ignores_agent = guest.vm()?.skips_agent_metrics;
-        let record = VmRecord { skips_agent_metrics: ignores_agent, ..self.host.read_vm_record(guest.id)? };
+        let skips_agent_metrics = guest.vm()?.skips_agent_metrics;
+        let record = VmRecord { skips_agent_metrics, ..self.host.read_vm_record(guest.id)? };
         record.write(&self.directory(guest.id)).map_err(step_error(guest.id, "write the record"))
     }
 
@@ -57,7 +57,7 @@ impl QemuDriver {
     }
 }
 
-/// Traffic of each disk, by its name in the instance's configuration.
+/// Returns the I/O counters of each disk, by its name in the instance's configuration.
 fn usage_by_disk(devices: &Devices, stats: &[BlockStats]) -> BTreeMap<String, DiskUsage> {
     let disks = devices.plugged.iter().filter_map(|plugged| {
         let Device::Drive(drive) = &plugged.device else { return None };

@@ -1,4 +1,4 @@
-//! QEMU's syntax for options.
+//! Builds the arguments of QEMU's command line.
 
 use basalt_driver::Error;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ impl Arguments {
 /// devices.
 pub(super) fn memory_backend(id: &str, size: u64, settings: &LaunchSettings<'_>) -> Value {
     let mut backend = if !settings.devices.shares_memory() {
-        // Set `merge` explicitly: by default, QEMU lets the kernel merge private memory.
+        // Set `merge` explicitly: by default, QEMU lets the kernel merge identical pages of private memory (KSM).
         json!({ "qom-type": "memory-backend-ram", "id": id, "size": size, "merge": settings.devices.merges_memory })
     } else {
         json!({ "qom-type": "memory-backend-memfd", "id": id, "size": size, "share": true })
@@ -49,7 +49,7 @@ pub(super) fn memory_backend(id: &str, size: u64, settings: &LaunchSettings<'_>)
     backend
 }
 
-/// Escapes a value inside a list, which a comma would end.
+/// Escapes a value for a comma-separated list of QEMU options, where a single comma would end the value.
 pub(super) fn escape_commas(value: &str) -> String {
     value.replace(',', ",,")
 }

@@ -20,18 +20,20 @@ pub(crate) const NEWEST_MACHINE_TYPE: &str = "q35";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HardwareRecord {
-    /// The value of `hardware.version` for which this record is valid.
+    /// The value of `hardware.version` for which this record is valid. A user changes that configuration key to give
+    /// the VM new hardware.
     pub(crate) version: Option<String>,
-    /// QEMU's machine type. It includes the version, unless the VM has never started.
+    /// QEMU's machine type. It names a QEMU version, as in `pc-q35-7.2`, unless the VM has never started.
     #[serde(rename = "board")]
     pub(crate) machine_type: String,
-    /// `None` if the VM was always emulated.
+    /// The VM's CPU model. `None` if the VM has only ever run in software emulation, without KVM.
     pub(crate) processor: Option<Processor>,
-    /// The firmware of the last start: see [`crate::firmware::value_to_record`]. `None` if it is not known.
+    /// The VM's firmware. It stays recorded while the VM runs on a host that lacks this firmware: see
+    /// [`crate::firmware::value_to_record`]. `None` if it is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) firmware: Option<String>,
-    /// Number of processor slots. `None` if the VM has neither free slots nor devices for memory hotplug and crash
-    /// reporting, like VMs of earlier releases.
+    /// Number of vCPU slots, including the free ones for hotplug. `None` for the hardware of earlier releases, which
+    /// has no free slots, and no devices for memory hotplug and crash reporting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) processor_slots: Option<u32>,
     /// The position of each device on its controller.
@@ -52,7 +54,8 @@ impl HardwareRecord {
         }
     }
 
-    /// What a VM was previously started with. `None` if it was never started, or will get new hardware.
+    /// Reads the hardware that a VM was previously started with. `None` if the VM was never started, or will get new
+    /// hardware because its `hardware.version` has changed.
     pub(crate) fn read_for_vm(vm: &Vm) -> io::Result<Option<Self>> {
         HardwareRecord::read(&vm.state_directory, vm.hardware_version.as_deref())
     }

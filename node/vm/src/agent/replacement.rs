@@ -1,14 +1,17 @@
-//! Prepares an uploaded file to replace another by a rename. SFTP can neither sync a file, nor show its hard links and extended
-//! attributes, so a script in the guest does that.
+//! Prepares a file that was uploaded to a VM, so that a rename can put it in place of an existing file. This requires
+//! syncing the new file, and reading the link count and extended attributes of the existing one. SFTP cannot do so, and
+//! therefore the guest agent (`Agent`) runs a script.
 
 use std::time::Duration;
 
 use super::{Agent, run_script};
 
-/// The guest may have to write the whole file to its disk.
+/// The script's time limit. It is long because the guest may have to write the whole file to its disk.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Arguments: the absolute paths of the existing file and its replacement. Only GNU `cp` can copy ACLs and labels
-/// without the content. Without GNU `cp`, the script fails if the guest's tools show any ACLs or labels.
+/// Arguments: the absolute paths of the existing file and its replacement. The script fails if the existing file has
+/// further hard links, which a rename would leave with the old content. Only GNU `cp` can copy ACLs and SELinux labels
+/// without the content. Without GNU `cp`, the script fails if the guest has SELinux, or if its tools show any ACLs or
+/// extended attributes.
 const SCRIPT: &str = r#"
 sync "$2" 2>/dev/null || sync
 [ "$(stat -c %h "$1")" = 1 ] || exit
@@ -25,8 +28,8 @@ esac
 "#;
 
 impl Agent {
-    /// Makes `replacement` durable, and gives it the extended attributes of `existing`. Returns whether a rename would then change
-    /// only the content.
+    /// Makes `replacement` durable, and gives it the extended attributes of `existing`. Returns whether a rename
+    /// would then change only the content.
     pub async fn prepare_replacement(&self, existing: &str, replacement: &str) -> bool {
         matches!(run_script(self, SCRIPT, &[existing, replacement], TIMEOUT).await, Ok(0))
     }

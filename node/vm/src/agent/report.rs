@@ -1,4 +1,4 @@
-//! Converts a guest agent's reports to the driver's types.
+//! Queries the guest agent (`Agent`) of a VM for its state and metrics, and converts the answers to the driver's types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use basalt_driver::{DiskUsage, FileSystemUsage, GuestMetrics, Link, Links, Traff
 
 use super::{Address, Agent, Disk, Error, FileSystem, Interface, Metrics};
 
-/// How long a guest may take to report. Listing instances waits for it.
+/// How long a guest agent may take to answer. A request that lists instances waits for this answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits on the number of items of each kind that a guest may report, and on the length of names, because the guest is
 /// not trusted.
@@ -15,7 +15,7 @@ const MAX_ITEMS: usize = 64;
 const MAX_NAME_LENGTH: usize = 256;
 /// CPU modes that a guest's kernel accounts for.
 const CPU_MODES: [&str; 8] = ["idle", "iowait", "irq", "nice", "softirq", "steal", "system", "user"];
-/// Memory statistics: the agent's name for each, and its name in cgroups.
+/// Memory statistics: the guest agent's name for each, and its name in cgroups.
 const MEMORY_STATISTICS: [(&str, &str); 10] = [
     ("active_anon", "active_anon"),
     ("active_file", "active_file"),
@@ -33,7 +33,7 @@ impl Agent {
     /// Returns the guest's network interfaces (`Links`), its number of processes, and its metrics. `None` if the guest
     /// agent is absent or does not answer in time.
     pub async fn query_links_and_metrics(&self) -> Result<Option<Links>, basalt_driver::Error> {
-        // Old agents have no metrics.
+        // Old guest agents have no metrics, so a failure to get them is ignored.
         let query = async { Ok((self.state().await?, self.metrics().await.ok())) };
         match tokio::time::timeout(TIMEOUT, query).await {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
@@ -106,12 +106,12 @@ fn to_measurements(metrics: Metrics) -> GuestMetrics {
     };
     // A file system that is mounted twice at one path counts once.
     let file_systems: BTreeMap<_, _> = metrics.filesystem.iter().take(MAX_ITEMS).map(convert_file_system).collect();
-    let parts = MEMORY_STATISTICS
+    let memory_breakdown = MEMORY_STATISTICS
         .into_iter()
         .filter_map(|(agent_name, cgroup_name)| Some((cgroup_name.to_owned(), memory_bytes(agent_name)?)));
     GuestMetrics {
         cpu_ns,
-        memory_breakdown: parts.collect(),
+        memory_breakdown: memory_breakdown.collect(),
         memory_free_and_available: memory_bytes("mem_free").zip(memory_bytes("mem_available")),
         disks: metrics.disk.iter().take(MAX_ITEMS).map(convert_disk).collect(),
         file_systems: file_systems.into_values().collect(),

@@ -22,8 +22,8 @@ pub enum ProjectCommand {
         to: ProjectName,
     },
     Remove(ProjectName),
-    /// From feature level 10: records that a project has reached its traffic limit. An `excess` of `None` clears that
-    /// record when the month is over.
+    /// From feature level 10: records that a project has reached its monthly limit of network traffic. When the month
+    /// is over, an `excess` of `None` clears that record.
     #[serde(rename = "SetTraffic")]
     SetTrafficExcess {
         name: ProjectName,

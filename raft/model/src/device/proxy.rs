@@ -49,8 +49,8 @@ pub enum Side {
 }
 
 impl Proxy {
-    /// Returns what the proxy depends on. A proxy that listens on the host's wildcard address works on any member. Any
-    /// other depends on its current member.
+    /// Returns the resources that the proxy depends on. A proxy that listens on the host's wildcard address works on
+    /// any member. Every other proxy depends on its current member (`Reference::Member`).
     pub(super) fn references(&self) -> Vec<Reference<'_>> {
         match self.listen.ports() {
             Some(ports) if ports.ip.is_unspecified() && self.listening_side == Side::Member => Vec::new(),
@@ -74,6 +74,7 @@ impl Proxy {
 const MAX_PORTS: usize = 1000;
 
 /// A proxy process must enter the guest's namespaces, which is only possible if the guest shares the host's kernel.
+/// `Ability::Mounts` stands for that condition: only the container engine has it.
 const PROCESS_REQUIREMENT: Requirement = Requirement {
     ability: Ability::Mounts,
     config_key: NAT.name(),
@@ -115,7 +116,8 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
     }))
 }
 
-/// Checks that the firewall can implement the proxy. It can only rewrite the destination address of incoming packets.
+/// Checks that the firewall can implement the proxy. The firewall can only rewrite the destination address of
+/// incoming packets.
 fn check_nat(device_config: &Properties, listen: &Endpoint, connect: &Endpoint) -> Result<(), InvalidKey> {
     let Some(listen_ip) = listen.ports().map(|ports| ports.ip) else {
         return Err(key_error(LISTEN.name(), "must be tcp or udp with nat=true"));

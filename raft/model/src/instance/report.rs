@@ -8,7 +8,8 @@ use crate::{Epoch, Generation, Timestamp};
 /// State of the guest, as reported by its owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// The root file system exists and the guest is not running. With a `reason`, see [`Report::starts_by_itself`].
+    /// The root file system exists and the guest is not running. If the report also has a `reason`, the owner will
+    /// start the guest automatically: see [`Report::starts_by_itself`].
     Stopped,
     Running,
     Frozen,
@@ -34,7 +35,7 @@ pub struct Report {
     /// lost.
     #[serde(rename = "made")]
     pub is_root_created: bool,
-    /// Last request that was executed, or that failed permanently.
+    /// The number of the user's last request, such as a start or stop, that was executed or has failed permanently.
     #[serde(rename = "request")]
     pub request_number: u64,
     /// Why the request failed, or what has gone wrong since.
@@ -59,8 +60,8 @@ impl Report {
         self.reason.as_ref().map_or(1, Reason::required_feature_level)
     }
 
-    /// Whether the guest is down, but its owner will start it without a request. The owner does so by retrying if a
-    /// start after host boot has failed, and otherwise after the next boot.
+    /// Whether the guest is down, but its owner will start it without a request. If the automatic start after a boot of
+    /// the host has failed, the owner retries that start. Otherwise it starts the guest after the host's next boot.
     pub fn starts_by_itself(&self) -> bool {
         self.phase == Phase::Stopped && self.reason.is_some()
     }

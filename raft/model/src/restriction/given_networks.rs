@@ -1,4 +1,4 @@
-//! The shared networks that a restricted project may use if its configuration lists none.
+//! Chooses the networks of the default project that a restricted project may use if its configuration lists none.
 //!
 //! These networks are written into `restricted.networks.access`, so that a later change of the default profile neither
 //! gives tenants another network nor takes away one that they use.
@@ -17,12 +17,13 @@ const DEFAULT_NETWORK: &str = "basaltbr0";
 const NO_NETWORK: &str = "none";
 
 /// Sets `restricted.networks.access` on a project that could otherwise use every network of the default project. The
-/// list consists of the default network and the networks that the project already uses. Returns whether the key was
-/// set.
+/// list consists of the default network and the networks that the project already uses. It also has the networks of the
+/// default project's default profile if there is no default network, or if the project shares the default project's
+/// profiles. Returns whether the key was set.
 pub fn set_default_access(state: &ClusterState, project: &mut Project) -> bool {
     let shares_networks = !own::has_own_networks(&project.name, &project.config);
     let is_listed = project.config.get(NETWORKS_KEY).is_some_and(|list| !list.is_empty());
-    // Unrestricted projects may use the interfaces of the host, too.
+    // `allows_host_interfaces` is true for every unrestricted project, so these projects are skipped too.
     if !shares_networks || is_listed || allows_host_interfaces(project) {
         return false;
     }

@@ -1,4 +1,6 @@
-//! The uplink subnets and network zones that the networks of a restricted project may use.
+//! Checks that the networks of a restricted project use only the uplink subnets and network (DNS) zones that the
+//! project's configuration allows. `allow_list` returns the entries of such a key, or `None` if the key is unset or the
+//! project is not restricted.
 
 use ipnet::IpNet;
 
@@ -19,7 +21,7 @@ pub fn parse_uplink_subnet(text: &str) -> Option<(&str, IpNet)> {
     Some((uplink, subnet.parse().ok()?))
 }
 
-/// Checks the zones and the networks of a project, which is not the default one.
+/// Checks the zones and the networks of a project other than the default project.
 pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
     let refuse = |key: &str, description: String| {
         Err(invalid(key, format!("project {:?} does not allow {description}", project.name.as_str())))
@@ -44,7 +46,8 @@ pub(super) fn check(state: &ClusterState, project: &Project) -> Outcome {
     }
 }
 
-/// Checks the routes of an instance on bridges. They change the routing table of a member, so each must be listed.
+/// Checks the routes to an instance's interfaces on bridges. Such a route changes the routing table of a member, so its
+/// subnet must be listed in `restricted.networks.subnets`, even if that key is unset.
 pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &Instance) -> Outcome {
     for route in state.bridge_routes(instance) {
         let bridge = route.bridge.name.as_str();
@@ -61,14 +64,13 @@ pub(super) fn check_routes(state: &ClusterState, project: &Project, instance: &I
     Ok(())
 }
 
-/// Returns the zones that contain a network's records.
+/// Returns the zones that contain a network's DNS records.
 fn zones(network: &Network) -> impl Iterator<Item = ZoneName> + use<> {
-    // The reverse zones for IPv4 and for IPv6.
-    let reverse_zones = [network.reverse_zone(true), network.reverse_zone(false)];
+    let reverse_zones = [true, false].map(|is_ipv4| network.reverse_zone(is_ipv4));
     network.forward_zones().into_iter().chain(reverse_zones.into_iter().flatten())
 }
 
-/// Whether the project may use a zone: it is listed, or below one that is.
+/// Whether the project may use a zone. If the project lists zones, the zone must be one of them, or a subdomain of one.
 fn allows_zone(project: &Project, zone: &ZoneName) -> bool {
     let is_within = |domain: &str| {
         let rest = zone.as_str().strip_suffix(domain.trim_end_matches('.'));
@@ -77,8 +79,8 @@ fn allows_zone(project: &Project, zone: &ZoneName) -> bool {
     allow_list(project, ZONES_KEY).is_none_or(|mut domains| domains.any(is_within))
 }
 
-/// Returns the addresses by which a network is known on its uplink, besides that of its router: those on which it
-/// listens, and its subnets without NAT.
+/// Returns the addresses that a network occupies on its uplink, besides the address of its router: the listen addresses
+/// of its forwards and load balancers, and its subnets without NAT.
 fn uplink_addresses(network: &Network) -> impl Iterator<Item = (&Network, IpNet)> {
     let subnets_without_nat = network.subnets().filter(move |subnet| !network.has_nat(subnet.addr().is_ipv4()));
     network.listen_addresses().map(IpNet::from).chain(subnets_without_nat).map(move |subnet| (network, subnet))
@@ -109,7 +111,7 @@ mod tests {
 
     #[test]
     fn zones_are_those_listed_and_below() {
-        for (list, zone, open) in [
+        for (list, zone, is_allowed) in [
             ("", "lab.example", true),
             ("lab.example", "lab.example", true),
             ("other.example, example", "lab.example", true),
@@ -120,14 +122,14 @@ mod tests {
             let mut state = ClusterState::default();
             let zone = Zone::new(ZoneName::new(zone).unwrap(), project.name.clone());
             state.zones.insert(zone.name.clone(), zone);
-            assert_eq!(check(&state, &project).is_ok(), open, "{list}");
-            // The same for a zone of the default project.
+            assert_eq!(check(&state, &project).is_ok(), is_allowed, "{list}");
+            // The same limit applies if a network of the project uses a zone that belongs to the default project.
             let mut state = ClusterState::default();
             let mut network = Network::new(NetworkName::new("lan").unwrap(), NetworkKind::Ovn);
             network.project = project.name.clone();
             network.config = map(&[("dns.zone.forward", "lab.example")]);
             state.networks.insert(network.id(), network);
-            assert_eq!(check(&state, &project).is_ok(), open, "{list}");
+            assert_eq!(check(&state, &project).is_ok(), is_allowed, "{list}");
         }
     }
 
@@ -141,7 +143,7 @@ mod tests {
             ports: Vec::new(),
             generation: Generation(1),
         };
-        for (list, nat, open) in [
+        for (list, nat, is_allowed) in [
             ("", "false", true),
             ("up0:198.51.100.0/28", "true", true),
             ("up0:198.51.100.0/28", "false", false),
@@ -156,7 +158,7 @@ mod tests {
             network.config = map(&[("network", "up0"), ("ipv4.address", "10.1.0.1/24"), ("ipv4.nat", nat)]);
             network.forwards.insert(listen, forward.clone());
             state.networks.insert(network.id(), network);
-            assert_eq!(check(&state, &project).is_ok(), open, "{list}, NAT {nat}");
+            assert_eq!(check(&state, &project).is_ok(), is_allowed, "{list}, NAT {nat}");
         }
     }
 }

@@ -1,4 +1,9 @@
-//! Keys of devices of type `pci`.
+//! Configuration keys of devices of type `pci`.
+//!
+//! The table begins with its name, its title and its introduction for the manual. Each entry then has the form
+//! `CONSTANT: type = "key", accepted values, "default", "help", flags;`. The flag `since` gives the feature level from
+//! which the key exists, and `live` means that a change takes effect without a restart. A `Family` stands for all keys
+//! that match a pattern.
 
 use super::check::{PCI_ADDRESS, TEXT, one_of};
 use super::{Family, OptionalKey, table};

@@ -1,5 +1,5 @@
 //! Reads a backup file from a stream: first its index, then one state (a snapshot, or the volume itself) after another.
-//! A member is an entry of the tar archive.
+//! In this file, a member is an entry of the tar archive, not a host.
 
 use std::fmt::{self, Debug};
 use std::io::{self, BufReader, Cursor, Read};
@@ -27,14 +27,16 @@ const MAX_INDEX_BYTES: u64 = 8 << 20;
 /// Limits on the number and the total size of the small files next to the disk of a virtual machine.
 const MAX_SMALL_FILES: usize = 1024;
 const MAX_SMALL_BYTES: u64 = 16 << 20;
-/// A stream may unpack to this size plus `MAX_COMPRESSION_RATIO` times the received bytes: disks are full of zeros.
+/// A stream may unpack to this size plus `MAX_COMPRESSION_RATIO` times the received bytes. The allowance is large
+/// because a disk may consist mostly of zeros, which compress extremely well.
 const UNPACKED_ALLOWANCE_BYTES: u64 = 1 << 40;
 const MAX_COMPRESSION_RATIO: u64 = 1000;
 
 /// A backup file that is being received. Its index has been read; the rest is still in transit.
 pub struct BackupFile {
     pub(super) input: Box<dyn AsyncRead + Send + Unpin>,
-    /// Passes the bytes of `input` to `reader`. `feed::pump` fills it while a blocking task reads, and never returns.
+    /// Passes the bytes of `input` to `reader`. `feed::pump` fills this channel while a blocking task runs the reader.
+    /// `pump` never returns, so each `select!` ends with the blocking task.
     pub(super) chunks: mpsc::Sender<Chunk>,
     pub(super) reader: Reader,
     index: Vec<u8>,
@@ -63,7 +65,7 @@ impl BackupFile {
         Ok(BackupFile { input, chunks, reader, index })
     }
 
-    /// `backup/index.yaml`.
+    /// Returns the content of `backup/index.yaml`.
     pub fn index(&self) -> &[u8] {
         &self.index
     }
@@ -81,8 +83,8 @@ impl BackupFile {
         Ok((self, config))
     }
 
-    /// Returns the next piece of an enclosed file (the backup of one of the instance's storage volumes); `None` at its
-    /// end.
+    /// Returns the next piece of an enclosed file; `None` at its end. An enclosed file is the backup file of one of the
+    /// instance's storage volumes. It is stored in pieces, each of which is a member of the archive.
     pub async fn read_enclosed_piece(mut self, file_number: usize) -> Result<(Self, Option<Vec<u8>>), Error> {
         let mut reader = self.reader;
         let read_task =
@@ -121,11 +123,11 @@ pub(super) struct Reader {
     pub(super) tar: TarReader<Box<dyn Read + Send>>,
     /// A member whose data were not read yet.
     pub(super) peeked_member: Option<Member>,
-    /// Files next to the disk that follows.
+    /// The small files, such as firmware state, that precede a VM's disk in the archive and belong to that disk.
     pub(super) small_files: Vec<SmallFile>,
     /// The UUID of the last Btrfs stream, which is the base of the next one.
     pub(super) last_stream_uuid: Option<Uuid>,
-    /// The allowed mode bits of each inode whose ACL from a Btrfs stream could not be stored.
+    /// For each inode whose ACL from a Btrfs stream could not be stored, the mode bits that are safe without the ACL.
     pub(super) mode_limits: ModeLimits,
 }
 
@@ -232,13 +234,15 @@ impl Reader {
     pub(super) fn next_state(&mut self, layout: &Layout) -> Result<Option<NextState>, Error> {
         let mut small_file_bytes = 0;
         while let Some(member) = self.next_member()? {
-            let (state, form) =
+            let (state, format) =
                 match layout.classify_member(&member.path).map_err(|reason| refused_member_error(&member, reason))? {
                     MemberRole::Other => continue,
                     MemberRole::Disk(state) => (state, StateFormat::Disk(member.size)),
                     MemberRole::Stream(state) => (state, StateFormat::Stream),
-                    // Buffer these files: the disk must be created first, and only its own member has its size.
+                    // Buffer a VM's small files. They can be written only after the disk has been created, and the size
+                    // of the disk is not known until the disk's member is reached.
                     MemberRole::Tree(_, components) if layout.subject == super::Subject::Vm => {
+                        // `State::Main` is the content of the volume itself, as opposed to a snapshot.
                         let action = layout
                             .unpack_action(State::Main, &components, &member)
                             .map_err(|reason| refused_member_error(&member, reason))?;
@@ -258,7 +262,7 @@ impl Reader {
                     MemberRole::Tree(state, _) => (state, StateFormat::Files),
                 };
             self.peeked_member = Some(member);
-            return Ok(Some(NextState { state, format: form }));
+            return Ok(Some(NextState { state, format }));
         }
         Ok(None)
     }

@@ -1,5 +1,5 @@
 //! Names and manifests of backups. A manifest's name includes the backup's time, base and size, so a listing is enough
-//! to choose a base and to apply retention. A series is all backups of one volume.
+//! to choose a base and to apply retention. A series is all backups of one volume, and has the id of that volume.
 
 use std::fmt::{self, Display};
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::parts::Parts;
 use crate::store::ERROR_SUBJECT;
 
-/// Format of new manifests. All lower ones can be read.
+/// Format version of new manifests. Manifests of all lower versions can be read too.
 const FORMAT: u32 = 1;
 /// Written instead of a base in the name of a full backup.
 const NO_BASE: &str = "whole";
@@ -26,7 +26,7 @@ pub struct BackupEntry {
     pub guid: Guid,
     /// The backup that this one is incremental to; `None` for a full backup.
     pub base: Option<Guid>,
-    /// Bytes that the backup occupies in the store.
+    /// Bytes that the backup occupies in the backup target.
     pub bytes: u64,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn manifests_directory(series: VolumeId) -> String {
     format!("backups/{series}")
 }
 
-/// The directory with all data.
+/// The directory with the data streams of all series.
 pub(super) const DATA_DIRECTORY: &str = "data";
 
 /// The directory with the data of all backups of a series.
@@ -86,7 +86,7 @@ pub struct Manifest {
     /// The same information as in the manifest's name.
     #[serde(rename = "saved")]
     pub entry: BackupEntry,
-    /// The caller's description of the instance or storage volume.
+    /// The description of the backed-up instance or storage volume. The repository stores it without interpreting it.
     #[serde(rename = "subject")]
     pub subject_description: Value,
     /// Size of the disk or ISO image, in bytes.
@@ -95,7 +95,8 @@ pub struct Manifest {
     /// The stream of the changes since the base, or of the whole content for a full backup. `Parts` records the length
     /// of a stream and the number of objects that store it.
     pub(super) changes: Parts,
-    /// The stream that describes the content by checksums, with which later backups are compared.
+    /// The stream that describes the content by checksums. A later backup compares them with its own content to find
+    /// the changes.
     pub(super) description: Parts,
     /// The stream with the extent map of a disk, so that the next backup reads only what has changed.
     #[serde(default)]

@@ -1,5 +1,8 @@
 //! Estimates how many bytes it takes to send a snapshot or volume, from the attributes of its files and from samples of
 //! large files. All functions do blocking I/O.
+//!
+//! A `State` is a snapshot or the current content of a volume, and a `Node` is a handle of one of its files. A transfer
+//! by comparison splits files into pieces of `PIECE_BYTES`, and sends the pieces that differ from the receiver's.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -20,7 +23,7 @@ use crate::copy::next_data_extent;
 use crate::disk;
 use crate::sparse::PAGE_BYTES;
 
-/// Typical bytes for the name and attributes of a file.
+/// The typical number of bytes that the name and attributes of a file take in a stream.
 const ENTRY_BYTES: u64 = 128;
 /// The size of a sample in bytes, and the largest number of samples from one file.
 type Sampling = (usize, u64);
@@ -48,6 +51,11 @@ fn identity(attributes: &Attributes) -> Identity {
     (attributes.device_and_inode.1, attributes.size, attributes.modified)
 }
 
+fn open_for_reading(node: &Node) -> io::Result<File> {
+    let (is_readable, is_writable, appends) = (true, false, false);
+    node.reopen(is_readable, is_writable, appends)
+}
+
 struct Estimate {
     /// The state that the receiver has, if this pool has it too.
     base_tree: Option<BaseTree>,
@@ -57,7 +65,8 @@ struct Estimate {
     shared_extents: Option<SharedExtents>,
     /// The receiver has the files that were last changed before this Unix time (seconds and nanoseconds).
     copied_at: Option<(i64, u32)>,
-    /// Checksums from the last comparison, which stand in for a state that the pool does not have.
+    /// The checksums of pieces that the last transfer by comparison has saved in the volume. They stand in for the
+    /// receiver's state if this pool has no snapshot of it.
     checksum_cache: ChecksumCache,
     sampling: Sampling,
     /// Whether the files of the new state may change while they are read.
@@ -112,8 +121,7 @@ impl Estimate {
                 for_each_file(state, cancellation, |_, node| {
                     estimate.seen_files.insert(identity(node.attributes()));
                     if node.attributes().size > PIECE_BYTES as u64 {
-                        // Opens the file for reading only.
-                        shared_extents.add(&node.reopen(true, false, false)?)?;
+                        shared_extents.add(&open_for_reading(node)?)?;
                     }
                     Ok(())
                 })?;
@@ -129,7 +137,8 @@ impl Estimate {
     }
 
     fn is_unchanged(&self, old_attributes: Option<&Attributes>, attributes: &Attributes) -> bool {
-        // In a snapshot that is a copy, every ctime is the time of the copy, so use the modification time.
+        // Some pools take a snapshot by copying the files, which sets every ctime to the time of the copy. So use the
+        // modification time for snapshots.
         let changed_at = if self.is_live { attributes.ctime } else { attributes.modified };
         self.copied_at.is_some_and(|copied_at| changed_at < copied_at)
             || old_attributes.is_some_and(|old_attributes| {
@@ -154,11 +163,11 @@ impl Estimate {
             return Ok(ENTRY_BYTES + attributes.size);
         }
         let receiver_file = match (old_node, self.checksum_cache.find_possibly_stale(path)) {
-            (Some(old_node), _) => ReceiverFile::file(old_node.reopen(true, false, false)?),
+            (Some(old_node), _) => ReceiverFile::file(open_for_reading(&old_node)?),
             (None, Some(checksums)) => ReceiverFile::Checksums(checksums, None),
             (None, None) => ReceiverFile::Empty,
         };
-        let file = node.reopen(true, false, false)?;
+        let file = open_for_reading(node)?;
         let shared_bytes = match (&receiver_file, &mut self.shared_extents) {
             (ReceiverFile::Empty, Some(shared_extents)) => shared_extents.add(&file)?,
             (_, _) => 0,
@@ -199,7 +208,8 @@ fn sample_content(
 ) -> io::Result<u64> {
     let data_bytes = data_size(file, size)?;
     let (sample_bytes, max_samples) = match receiver_file {
-        // Devices and some file systems report their holes as data.
+        // Devices and some file systems report their holes as data. If far less is allocated than is reported, take
+        // samples to find out how much is really data.
         ReceiverFile::Empty if allocated_bytes < data_bytes / 8 => PAGE_SAMPLING,
         ReceiverFile::Empty => return Ok(data_bytes),
         ReceiverFile::File(..) | ReceiverFile::Checksums(..) => sampling,
@@ -217,7 +227,8 @@ fn sample_content(
             cancellation.check()?;
             let offset = sample_index * sample_bytes as u64;
             let length = sample_bytes.min(usize::try_from(size - offset).unwrap_or(sample_bytes));
-            read(file, offset, length, &mut sample, false)?;
+            let must_be_complete = false;
+            read(file, offset, length, &mut sample, must_be_complete)?;
             if !receiver_file.has_piece(offset, &sample)? {
                 bytes = bytes.saturating_add(step * length as u64);
             }
@@ -245,14 +256,16 @@ mod tests {
         State { view: Arc::new(TreeView::new(volume.to_owned(), None, None)), is_live: true }
     }
 
+    /// Writes `mib` MiB of `byte` at the offset `at`, and sets the modification time to `byte` seconds after 1970.
     fn write(path: &Path, at: u64, mib: usize, byte: u8) {
         let file = File::options().write(true).create(true).truncate(false).open(path).unwrap();
         file.write_all_at(&vec![byte; mib << 20], at).unwrap();
         file.set_modified(UNIX_EPOCH + Duration::from_secs(byte.into())).unwrap();
     }
 
-    fn assert_near(baseline: &Baseline, now: &Path, sent: u64) {
-        let estimated = bytes_to_send(baseline, &state(now), &Cancellation::default()).unwrap();
+    /// Asserts that the estimate for `volume` is within 2% of `sent` bytes.
+    fn assert_near(baseline: &Baseline, volume: &Path, sent: u64) {
+        let estimated = bytes_to_send(baseline, &state(volume), &Cancellation::default()).unwrap();
         assert!(estimated.abs_diff(sent) < sent / 50, "{baseline:?}: {estimated} for {sent}");
     }
 

@@ -17,7 +17,7 @@ pub(crate) enum Command {
     Create {
         /// Name of the group at the provider
         name: String,
-        /// Group that its members belong to
+        /// Group of the cluster that the members of the provider's group belong to
         #[arg(long = "group", value_name = "GROUP", value_delimiter = ',')]
         groups: Vec<String>,
     },
@@ -70,6 +70,7 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
             Ok(client.submit_and_wait(Method::PATCH, path(&name), Some(&patch)).await?)
         }
         Command::Group(Change::Remove { name, group }) => {
+            // Read the mapping with its ETag, so that `replace` fails if another client changes the mapping meanwhile.
             let mut tagged_mapping = client.get_tagged::<ProviderGroup>(path(&name)).await?;
             ensure!(tagged_mapping.value.groups.contains(&group), "{name} is not mapped to group {group}");
             tagged_mapping.value.groups.retain(|mapped_group| *mapped_group != group);

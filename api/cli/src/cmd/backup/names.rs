@@ -1,9 +1,9 @@
-//! Resolves and formats the names by which users refer to the backups in a target.
+//! Resolves and formats the names by which users refer to the backups in a backup target.
 //!
 //! ```text
 //!  web, default/data                  the newest backup of an instance, or of a volume
 //!  default/data@node2                 the same, if volumes of several members have that name
-//!  default/data@node2/20261123-010203 one backup; so is its id
+//!  default/data@node2/20261123-010203 one particular backup, which can also be named by its ID
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +15,10 @@ use time::macros::format_description;
 /// Type of the backups of storage volumes.
 const VOLUME_TYPE: &str = "custom";
 /// Number of trailing characters that abbreviate the ID of a series, the backups of one instance or volume. The leading
-/// characters are a timestamp.
+/// characters are a timestamp, so they are less distinctive.
 const SERIES_SUFFIX_LENGTH: usize = 8;
 
-/// The backups of a target, oldest first.
+/// The backups in a backup target, oldest first.
 pub(super) struct BackupNames<'a> {
     backups: &'a [StoredBackup],
     /// For each project and `source_name`, the results of `qualified_name` that this name can refer to.
@@ -97,7 +97,8 @@ fn source_name(backup: &StoredBackup) -> String {
 }
 
 /// Returns the source name. For a volume, appends `@MEMBER`, or `@SERIES` if the member is unknown. Within a project,
-/// only one object at a time has this name, so series that share it do not overlap in time.
+/// only one object at a time has this name. Several series share it only if that object was deleted or renamed and
+/// another took its name, so this name and a timestamp identify a backup.
 fn qualified_name(backup: &StoredBackup) -> String {
     let series = backup.series.get(backup.series.len().saturating_sub(SERIES_SUFFIX_LENGTH)..).unwrap_or_default();
     match (backup.kind.as_str(), backup.location.as_str()) {
@@ -112,7 +113,8 @@ fn compact_timestamp(backup: &StoredBackup) -> String {
 }
 
 /// Returns the newest of the backups that match `name`, from the current project or else from the only project that has
-/// any. Fails if they belong to several projects or volumes, whose scheduled backups would have the same time.
+/// any. Fails if they belong to several projects or volumes. The choice would then be arbitrary, because the scheduled
+/// backups of different objects can have the same time.
 fn choose_newest<'a>(
     matching_backups: impl Iterator<Item = &'a StoredBackup>,
     name: &str,
@@ -161,17 +163,17 @@ mod tests {
             backup("db", "lab", 3),
             disk,
         ];
-        let of = |name: &str, project: &str| {
+        let id = |name: &str, project: &str| {
             BackupNames::new(&all).find_newest(name, project).ok().map(|found| found.id.as_str())
         };
-        assert_eq!([of("web", "default"), of("web", "lab"), of("web", "new")], [Some("web2"), Some("web3"), None]);
-        assert_eq!([of("db", "new"), of("db", "default"), of("mail", "lab")], [Some("db3"), Some("db3"), None]);
-        assert_eq!([of("web/20261101-010203", "default"), of("default/web", "default")], [Some("web1"), Some("web4")]);
+        assert_eq!([id("web", "default"), id("web", "lab"), id("web", "new")], [Some("web2"), Some("web3"), None]);
+        assert_eq!([id("db", "new"), id("db", "default"), id("mail", "lab")], [Some("db3"), Some("db3"), None]);
+        assert_eq!([id("web/20261101-010203", "default"), id("default/web", "default")], [Some("web1"), Some("web4")]);
         let same = [backup("web", "lab", 1), backup("web", "shop", 1)];
-        let of = |project: &str| {
+        let found_project = |project: &str| {
             BackupNames::new(&same).find_newest("web/20261101-010203", project).ok().map(|found| found.project.as_str())
         };
-        assert_eq!([of("lab"), of("shop"), of("default")], [Some("lab"), Some("shop"), None]);
+        assert_eq!(["lab", "shop", "default"].map(found_project), [Some("lab"), Some("shop"), None]);
     }
 
     #[test]
@@ -191,9 +193,9 @@ mod tests {
             assert_eq!(names.find_exact(&names.label(backup), "default").unwrap(), backup);
             assert_eq!(names.find_exact(&backup.id, "default").unwrap(), backup);
         }
-        let of = |name: &str| names.find_newest(name, "default").ok().map(|found| found.id.as_str());
-        assert_eq!([of("p/v"), of("p/v/20261101-010203"), of("p/v/20261102-010203")], [None, None, Some("d.2")]);
-        assert_eq!([of("p/v@m1"), of("p/v@m2"), of("p/v@aaaaaaaa")], [Some("d.2"), Some("c.1"), Some("0-aaaaaaaa.1")]);
+        let id = |name: &str| names.find_newest(name, "default").ok().map(|found| found.id.as_str());
+        assert_eq!([id("p/v"), id("p/v/20261101-010203"), id("p/v/20261102-010203")], [None, None, Some("d.2")]);
+        assert_eq!([id("p/v@m1"), id("p/v@m2"), id("p/v@aaaaaaaa")], [Some("d.2"), Some("c.1"), Some("0-aaaaaaaa.1")]);
         let why = names.find_exact("p/v@m2", "default").unwrap_err().to_string();
         assert!(why.contains("such as p/v@m2/20261101-010203"), "a deletion needs the time: {why}");
         assert_eq!(BackupNames::new(&all[..1]).label(&all[0]), "p/v/20261101-010203");

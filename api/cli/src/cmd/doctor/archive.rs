@@ -11,7 +11,7 @@ use tempfile::NamedTempFile;
 use time::OffsetDateTime;
 use time::macros::format_description;
 
-/// The directory in the archive, and the beginning of its default name.
+/// The name of the top-level directory in the archive, and the prefix of the archive's default file name.
 const ARCHIVE_NAME: &str = "basalt-support";
 
 /// Returns the path of the archive for the file or directory that the user has named.
@@ -41,6 +41,7 @@ pub(super) fn write(file: &Path, bundle: &Bundle) -> Result<()> {
 }
 
 fn build_archive(bundle: &Bundle) -> io::Result<Vec<u8>> {
+    // `checkup` holds the findings of `basalt doctor`.
     let client_files = [
         ("report.txt", bundle.checkup.text()),
         ("findings.json", serde_json::to_string_pretty(&bundle.checkup)? + "\n"),

@@ -41,7 +41,7 @@ pub(crate) struct Copy {
 #[derive(Debug)]
 pub(crate) struct RemoteImage {
     pub(crate) source: PostSource,
-    /// Description of the image; `None` for an image server.
+    /// The image's record in its cluster; `None` if the image is on an image server.
     pub(crate) image: Option<Image>,
 }
 
@@ -71,11 +71,11 @@ pub(crate) async fn find(context: &Context, text: &str, is_vm: bool) -> Result<O
 
 /// The fields that all downloads have in common.
 fn pull_source(is_vm: bool) -> PostSource {
-    let kind = if is_vm { "virtual-machine" } else { "" };
+    let image_type = if is_vm { "virtual-machine" } else { "" };
     PostSource {
         kind: "image".to_owned(),
         mode: "pull".to_owned(),
-        image_type: kind.to_owned(),
+        image_type: image_type.to_owned(),
         ..PostSource::default()
     }
 }
@@ -114,7 +114,7 @@ async fn find_in_cluster(client: &Client, remote: &str, name: &str, is_vm: bool)
     source.protocol = "incus".to_owned();
     source.certificate = environment.certificate;
     source.fingerprint = image.fingerprint.clone();
-    // Automatic updates follow the alias.
+    // If `name` is an alias and not a prefix of the fingerprint, pass it on: automatic updates look up that alias.
     source.alias = if image.fingerprint.starts_with(name) { String::new() } else { name.to_owned() };
     // The project that owns the image can differ from the requested one, which may share images of the default project.
     source.project = Some(image.project.clone()).filter(|project| project != "default").unwrap_or_default();
@@ -172,7 +172,7 @@ fn alias_named(name: &str) -> ImageAlias {
     ImageAlias { name: name.to_owned(), ..ImageAlias::default() }
 }
 
-/// Has the cluster download an image, and prints its fingerprint.
+/// Asks the cluster to download an image, and prints its fingerprint. `activity` labels the progress display.
 pub(crate) async fn pull(context: &Context, post: &Post, activity: &str) -> Result<()> {
     let client = context.client()?;
     let operation =

@@ -40,9 +40,11 @@ pub(super) fn is_windows(head: &[u8]) -> bool {
 
 /// Whether a file is an ISO 9660 image, given its first bytes.
 pub(super) fn is_iso_image(head: &[u8]) -> bool {
+    // The signature follows the type byte of the first volume descriptor, which is at 32 KiB.
     head.get(0x8001..).is_some_and(|rest| rest.starts_with(b"CD001"))
 }
 
+/// Returns the MBR, if the first sector ends with the boot signature.
 fn boot_record(head: &[u8]) -> Option<&[u8; 512]> {
     head.first_chunk::<512>().filter(|mbr| mbr.ends_with(b"\x55\xaa"))
 }
@@ -55,6 +57,7 @@ fn partition_types(head: &[u8]) -> Vec<&[u8]> {
 /// The types of the partitions in a GPT; `None` if there is none for sectors of this size.
 fn gpt_partition_types(head: &[u8], sector_size: usize) -> Option<Vec<&[u8]>> {
     let header_fields = head.get(sector_size..)?.strip_prefix(b"EFI PART")?;
+    // Offsets count from the start of the GPT header, but `header_fields` lacks the 8 bytes of its signature.
     let read_u32 = |header_offset: usize| {
         header_fields.get(header_offset - 8..)?.first_chunk().map(|bytes| u32::from_le_bytes(*bytes) as usize)
     };
@@ -62,6 +65,7 @@ fn gpt_partition_types(head: &[u8], sector_size: usize) -> Option<Vec<&[u8]>> {
     let entry_count = read_u32(80)?;
     let entry_size = read_u32(84)?;
     let entries = head.get(first_entry_sector.checked_mul(sector_size)?..)?;
+    // An entry has at least 128 bytes, and begins with the 16 bytes of its type.
     Some(entries.chunks_exact(entry_size.max(128)).take(entry_count).map(|entry| &entry[..16]).collect())
 }
 
@@ -73,9 +77,11 @@ mod tests {
     fn gpt(sector: usize, types: &[[u8; 16]], code: &[u8]) -> Vec<u8> {
         let mut disk = vec![0; DETECTION_BYTES];
         disk[..code.len()].copy_from_slice(code);
+        // The type of the protective MBR partition.
         disk[446 + 4] = 0xee;
         disk[510..512].copy_from_slice(b"\x55\xaa");
         disk[sector..sector + 8].copy_from_slice(b"EFI PART");
+        // The header's fields: the first sector of the entries, their number, and their size.
         for (at, number) in [(72, 2u32), (80, 128), (84, 128)] {
             disk[sector + at..sector + at + 4].copy_from_slice(&number.to_le_bytes());
         }
@@ -86,6 +92,7 @@ mod tests {
         disk
     }
 
+    /// A disk whose second MBR partition has the type `kind`, such as 0x83 for Linux.
     fn mbr(kind: u8, code: &[u8]) -> Vec<u8> {
         let mut disk = vec![0; DETECTION_BYTES];
         disk[..code.len()].copy_from_slice(code);

@@ -46,7 +46,8 @@ pub(super) async fn doctor(client: &Client, name: &str, output: Output) -> Resul
 }
 
 fn format_report(name: &str, diagnosis: &Diagnosis) -> String {
-    let mut text: String = diagnosis.findings.iter().map(|finding| finding.text(usize::MAX)).collect();
+    let unlimited_line_width = usize::MAX;
+    let mut text: String = diagnosis.findings.iter().map(|finding| finding.text(unlimited_line_width)).collect();
     let switch_count = diagnosis.hosts.len();
     text.push_str(&if diagnosis.healthy {
         format!("{name} is healthy: state, northbound, southbound and {switch_count} switches agree\n")
@@ -74,13 +75,14 @@ pub(super) async fn trace(client: &Client, args: &TraceArgs) -> Result<u8> {
     if args.verbose {
         output::print(&format!("\nOutput of ovn-trace on {}:\n{}", trace.location, trace.raw))?;
     }
-    // A packet also succeeds if it leaves through the uplink, if the router asks for the next hop's MAC address, or if
-    // the network answers it.
+    // A trace also succeeds if the packet leaves through the uplink (`left`), if the router asks for the next hop's MAC
+    // address (`asks`), or if the network answers the packet (`answered`).
     let succeeded = matches!(trace.outcome.as_str(), "delivered" | "left" | "asks" | "answered");
     Ok(if succeeded { 0 } else { FAILURE_EXIT_CODE })
 }
 
-/// Formats each step as the component and what happens to the packet there, and then the outcome.
+/// Formats each step as the switch or router (`at`) and what happens to the packet there (`what`). The last line
+/// describes the outcome (`end`).
 fn format_trace(trace: &Trace) -> String {
     let mut text = String::new();
     let width = trace.steps.iter().map(|step| step.at.len()).max().unwrap_or_default();
@@ -101,6 +103,7 @@ mod tests {
     fn a_diagnosis_has_findings_remedies_and_a_verdict() {
         let finding = Finding {
             severity: "error".into(),
+            // The name of the check that produced the finding.
             station: "port".into(),
             location: "node1".into(),
             what: "eth0 of c1 is not plugged in".into(),

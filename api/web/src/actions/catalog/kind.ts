@@ -1,8 +1,13 @@
 // Generates the create, rename and delete actions for a kind of API object, such as profiles or network ACLs.
+//
+// In an action, `initial` and `fields` describe the form, `command` returns the arguments of the equivalent `basalt`
+// command, `done` the notification after success, and `next` the page to open afterwards. In a confirmation, `lost`
+// lists the data that is destroyed, and `typed` requires the user to type the object's name.
 import { Pencil, Plus, Trash2 } from "lucide-react";
 import { urlOf } from "../../api/request.ts";
 import { type Action, actionsOn, type Field, flag, keyValueArgs, type Need, withoutEmptyValues } from "../define.ts";
 
+/** Configuration keys with their values. */
 type Keys = Record<string, string>;
 
 /** The scope of an object: its project and, for nested objects, the name of its parent, such as a forward's network. */
@@ -29,7 +34,7 @@ export interface KindSpec {
   need: Need;
   /** The name under which `/1.0/metadata/configuration` lists the kind's configuration keys. */
   entity?: string;
-  /** The field that names an object, if it is not `name`. */
+  /** The form field for the API property that names an object, if that property is not `name`. */
   key?: Field;
   /** Whether the objects can be renamed. */
   renames?: boolean;
@@ -57,6 +62,7 @@ export function defineKind(spec: KindSpec) {
     need,
     initial: () => ({ name: "", description: "", config: NO_KEYS }),
     fields: () => [
+      // The form always calls this field "name". Its `key` is the name that the server uses for it in errors.
       { ...key, name: "name", key: key.name, required: true },
       { name: "description", label: "Description" },
       entity !== undefined && { name: "config", label: "Keys", entity },

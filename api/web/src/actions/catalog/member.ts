@@ -1,7 +1,14 @@
 // Actions on cluster members and member groups.
+//
+// In an action, `need` is the required permission. The action is hidden unless `applies` returns true, and `blocked`
+// returns the reason why it cannot run. `initial` and `fields` describe its form. `command` returns the arguments of
+// the equivalent `basalt` command, `done` the notification after success, `reveal` a secret to show once, and `next`
+// the page to open afterwards. In a confirmation, `lost` lists the data that is destroyed, and `typed` requires the
+// user to type the object's name. A test uses `example` to compare the action's requests with those of its command.
 import { LogOut, Pencil, Plus, Scale, ShieldAlert, Trash2, Undo2 } from "lucide-react";
 import { actionsOn, flag, href, request } from "../define.ts";
 
+/** The member that an action applies to. */
 export interface MemberTarget {
   name: string;
   status: string;

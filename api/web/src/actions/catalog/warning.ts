@@ -1,3 +1,6 @@
+// The action on warnings. `actionsOn<T>()` returns a function that declares an action on objects of type `T`. `need` is
+// the required permission, `command` the arguments of the equivalent `basalt` command, and `done` the notification
+// after success. A test uses `example` to check that the action and its command send the same requests.
 import { Check } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 

@@ -1,4 +1,8 @@
 // The Access page, with tabs for identities, groups, API tokens, logins and identity provider groups.
+//
+// `can` tests a permission: "tenancy" is the right to manage tenants, and "inspect" the right to view the cluster. The
+// `target` of an action is the object that it applies to, and is empty for an action that creates an object.
+// `withCommand` also shows the equivalent `basalt` command. `fill` makes a table take the rest of the page's height.
 import { Link2, User, Users } from "lucide-react";
 import { ActionButton, ActionMenu } from "../../actions";
 import {
@@ -43,6 +47,7 @@ export default function AccessPage() {
 
 function UsersAndClients() {
   const query = useList("/1.0/auth/identities", {});
+  // Identities with the method "bearer" are API tokens, which have a tab of their own.
   const data = query.data?.filter((identity) => identity.authentication_method !== "bearer");
   return (
     <Identities

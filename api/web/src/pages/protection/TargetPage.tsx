@@ -1,4 +1,5 @@
-// The page of one backup target, with its backups and configuration.
+// The page of one backup target, with its backups and configuration. The `store` of `StoredBackups` is the name of the
+// backup target, whereas the `target` of `ActionMenu` is the object that the actions apply to.
 import { ActionMenu, ObjectEditor } from "../../actions";
 import { deleteBackupTarget } from "../../actions/catalog/protection";
 import { request } from "../../api";
@@ -8,6 +9,8 @@ import { StoredBackups } from "./StoredBackups";
 export default function TargetPage() {
   const name = useParam("name");
   const source = request("get", "/1.0/backup-targets/{name}", { name });
+  // `need` is the permission to edit, `entity` the name under which the server documents the configuration keys, and
+  // `noun` the subcommand of `basalt` for backup targets.
   const editor = (
     <ObjectEditor source={source} name={name} need="cluster" entity="backup_target" noun={["backup", "target"]} />
   );

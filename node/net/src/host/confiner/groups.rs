@@ -1,6 +1,9 @@
 //! The nftables set elements of all confined groups, a group being the guests of one restricted project on one bridge.
 //! Elements are recomputed only for the groups that have changed. The tables identify a group by a number. A port is a
 //! guest's interface on the bridge, and its `Record` is saved in a file for the next run of the agent.
+//!
+//! A former port is an interface that was confined, but is not in any group of the current policy. It stays confined
+//! until `retain_former_ports` removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,14 +14,14 @@ use super::tables::ElementSet;
 use crate::IfName;
 use crate::confinement::{Group, GroupId, Policy, ResolverPorts};
 
-/// The number of the group without peers, which reaches only the internet.
+/// The group number for ports that are in no group. Their guests reach only the internet, and no other guests.
 pub(super) const NO_GROUP: u32 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// In the order of the policy, so that both can be compared without a search.
+    /// Sorted by id like `Policy::groups`, so that `update` can compare the two lists in one iteration.
     current_groups: Vec<GroupElements>,
-    /// The former interfaces: those that were confined, but are not in any group.
+    /// The former ports.
     ungrouped_ports: BTreeMap<IfName, Record>,
     /// The interface records that differ from their files; `None` if the file must be removed.
     unsaved_records: BTreeMap<IfName, Option<Record>>,
@@ -33,11 +36,12 @@ struct GroupElements {
     elements: ElementSet,
 }
 
-/// The inputs from which the elements of a group are computed. An unchanged group is compared by pointer.
+/// The inputs from which the elements of a group are computed. The comparison of unchanged inputs is cheap, because
+/// `Arc` compares its pointers first.
 #[derive(Debug, PartialEq, Eq)]
 struct Inputs {
     group: Arc<Group>,
-    /// Whether the bridge has only the cluster's own guests.
+    /// Whether the bridge has only the cluster's own guests, and no other machines such as those of a LAN.
     has_only_cluster_guests: bool,
     /// The UDP and TCP port of the group's name server.
     resolver_port: Option<u16>,
@@ -45,11 +49,11 @@ struct Inputs {
 
 impl Inputs {
     fn records(&self) -> impl Iterator<Item = (IfName, Record)> {
-        let is_enclosed = self.has_only_cluster_guests;
+        let has_only_cluster_guests = self.has_only_cluster_guests;
         self.group
             .ports
             .iter()
-            .map(move |port| (port.name.clone(), Record { port: port.clone(), has_only_cluster_guests: is_enclosed }))
+            .map(move |port| (port.name.clone(), Record { port: port.clone(), has_only_cluster_guests }))
     }
 }
 
@@ -117,15 +121,15 @@ impl Groups {
         self.ungrouped_ports.keys().cloned().collect()
     }
 
-    /// Removes the rules of the former interfaces that are not in `kept_ports`.
+    /// Removes the rules of the former ports that are not in `kept_ports`.
     pub(super) fn retain_former_ports(&mut self, kept_ports: &BTreeSet<IfName>) {
         for (name, _) in self.ungrouped_ports.extract_if(.., |name, _| !kept_ports.contains(name)) {
             self.unsaved_records.insert(name, None);
         }
     }
 
-    /// Returns all elements. A former interface keeps its addresses, but leaves its group, whose number may go to another
-    /// project.
+    /// Returns all elements. A former port keeps the elements for its addresses, but gets `NO_GROUP`, because the
+    /// number of its old group may be reassigned to another project.
     pub(super) fn element_sets(&self) -> Vec<ElementSet> {
         let former_port_elements =
             |record: &Record| elements::port_elements(&record.port, NO_GROUP, record.has_only_cluster_guests);

@@ -1,4 +1,8 @@
 //! Copies and moves of volumes between clusters.
+//!
+//! Each of the two servers runs an operation for the transfer. A `Target` has what one server needs to connect to the
+//! operation of the other: its URL, the certificate and the secrets of its websockets. `--target` names the member of
+//! the source volume, and `--destination-target` the member of the new volume.
 
 use anyhow::{Context as _, Result, bail};
 use basalt_client::{Client, Method, Path};
@@ -45,12 +49,12 @@ pub(super) async fn relocate(
     let (from, pool) = remote_copy::resolve_remote(context, &source.pool)?;
     let path = Path::volumes(pool).segment(&source.name).with_optional_query("target", transfer_args.target.as_deref());
     let volume: Volume = from.get(path.clone()).await?;
-    if let Some(user) = volume.used_by.first() {
-        bail!("{} is attached to {}: detach it first", volume.name, user.trim_prefix("/1.0/"));
+    if let Some(instance_url) = volume.used_by.first() {
+        bail!("{} is attached to {}: detach it first", volume.name, instance_url.trim_prefix("/1.0/"));
     }
     let (target_client, pool) = target(context, &to, transfer_args)?;
-    // If only one of the two servers is Basalt, the move is not `Direct`: a file system is then transferred as a backup
-    // file.
+    // A `Direct` move uses the migration protocol, and requires that both servers are Basalt, or neither. Otherwise a
+    // file system volume is transferred as a backup file.
     if volume.content_type == "filesystem"
         && MoveDirection::detect(&from, &target_client).await? != MoveDirection::Direct
     {

@@ -1,4 +1,8 @@
 // The Snapshots tab of an instance.
+//
+// `can` tests a permission: "protect" is the right to manage snapshots and backups, and "guest" the right to access a
+// guest's data. The `target` of an action is the object that it applies to, and `withCommand` also shows its `basalt`
+// command. `fill` makes the table take the rest of the page's height, and `bulk` renders the buttons for selected rows.
 import { Camera, FolderOpen } from "lucide-react";
 import { ActionButton, ActionMenu, BulkActions } from "../../../actions";
 import { snapshotInstance } from "../../../actions/catalog/instance";
@@ -23,6 +27,7 @@ export function Snapshots({ instance }: { instance: InstanceRow }) {
     instance: name,
     project,
     stateful: snapshot.stateful,
+    // A device with both a pool and a source is an attached storage volume.
     hasVolumes: Object.values(snapshot.expanded_devices).some(({ pool, source }) => pool && source),
   });
   const browse = (snapshot: string) => navigate(href(["instances", name], { project, tab: "files", snapshot }));
