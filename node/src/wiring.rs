@@ -33,8 +33,8 @@ pub use doctor::doctor;
 
 /// How long running steps and requests may take to finish after shutdown was requested.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// The drain time while the lease guard runs, because it kills the guests with failover unless the next agent starts in
-/// time.
+/// Replaces `DRAIN_TIMEOUT` while the lease guard runs. The agent must then restart quickly, because the guard kills
+/// the guests that have failover enabled if the lease ends before the agent runs again.
 const SHORT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The extension of `TimeoutStopSec` that is repeatedly requested from the service manager while guests stop.
@@ -45,11 +45,13 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     let _lock = state_dir::create_and_lock(&config.state_dir)?;
     let BuiltNode { raft, api, services, identity } = build(&config, &shutdown).await?;
     let supervisor = services.supervisor.clone();
-    // Stops the task that writes the volume records, which must outlast the other tasks.
+    // The task that writes the recovery records of volumes has its own shutdown signal, because it must outlast the
+    // other tasks.
     let records_shutdown = services.record_writer_shutdown.clone();
     let cluster = services.cluster.clone();
     let drivers = services.drivers.clone();
-    // The first request may have to be forwarded, before the member's tasks have started.
+    // Set the TLS identity for connections to other members now: an API request may have to be forwarded to another
+    // member before this member's tasks have started.
     if let Some(identity) = raft.identity() {
         services.peers.set_identity(basalt_raft::tls::client_config(&identity)?);
     }
@@ -65,8 +67,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     tracing::info!(state_dir = %config.state_dir.display(), api = %config.listen, "basaltd is up");
     shutdown.cancelled().await;
 
-    // Order: accept nothing new, give up leadership and the vote, let running requests and steps finish, stop Raft. If the host shuts
-    // down too, its guests stop last, when no task is left that would start them again.
+    // Order: accept nothing new, give up leadership and the vote, let running requests and steps finish, stop Raft. If
+    // the host shuts down too, its guests stop last, when no task is left that would start them again.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     let is_host_stopping = host_is_stopping(&HostRunner).await;
     tracing::info!("stopping; guests {}", if is_host_stopping { "stop with their host" } else { "keep running" });
@@ -80,8 +82,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     if tokio::time::timeout(drain_timeout, api.wait_until_drained()).await.is_err() {
         tracing::warn!("some requests did not finish in time");
     }
-    // Write the last volume records while Raft still runs: a shared pool may have to confirm that this member holds a
-    // volume.
+    // Write the last recovery records while Raft still runs: a shared pool may need Raft to confirm that this member
+    // holds a volume.
     records_shutdown.cancel();
     let _ = records_shutdown.wait_until_finished(LAST_ROUND_TIMEOUT).await;
     let state = cluster.view();
@@ -92,7 +94,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     if is_host_stopping {
         let stop_sequence = async {
             stop_guests(&drivers, &state).await;
-            // Ends the exports of the volumes in shared pools, while the network is still up for flushing.
+            // Close the local devices (exports) through which this host accesses volumes in shared pools. Their data
+            // can be flushed only while the network is still up.
             basalt_shared::end_exports(&HostRunner, &config.state_dir).await;
         };
         tokio::select! {
@@ -104,7 +107,8 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Stops the guests of this host like [`run`] does at its shutdown, for a host whose agent has been stopped or has failed.
+/// Stops the guests of this host like [`run`] does at its shutdown, for a host whose agent has been stopped or has
+/// failed.
 ///
 /// # Errors
 /// The agent runs, or the host cannot run guests.
@@ -160,7 +164,7 @@ async fn extend_stop_timeout() {
     }
 }
 
-/// Drops everything after the last good entry of a damaged log, for a cluster's only member. Returns what was done.
+/// Truncates a damaged Raft log after its last good entry, for a cluster's only member. Returns what was done.
 ///
 /// # Errors
 /// Recovery is not possible, or is not the right remedy.
@@ -186,7 +190,9 @@ pub fn save_state(config: &Config, file: &Path) -> anyhow::Result<String> {
     crate::state::save(&config.state_dir, &raft_options(config), file)
 }
 
-/// Makes this host the member that saved `file`, and the only voter. Returns what was done, and what to do next.
+/// Restores the state from `file`, so that this host becomes the member that saved the file, and the only voter.
+/// `members` names the members in the file that have not been removed since. Returns what was done, and what to do
+/// next.
 ///
 /// # Errors
 /// The agent is running, this host is already a member, the file is damaged, a majority of the voters answers, or
@@ -198,6 +204,7 @@ pub fn restore_state(config: &Config, file: &Path, members: &[String]) -> anyhow
 
 /// Starts the task that transfers the leadership if the other voters cannot reach this member.
 fn hand_over_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Services) {
+    // An "unheard" leader is one whose cluster port the other voters cannot reach.
     let watch_task = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
     let shutdown_token = services.supervisor.shutdown().token();
     services.supervisor.spawn("unheard leader", OnPanic::Fatal, async move {
@@ -212,7 +219,7 @@ fn stop_when_removed(raft: &Arc<RaftCluster>, supervisor: &Supervisor) {
     supervisor.spawn("removal", OnPanic::Log, async move {
         tokio::select! {
             () = shutdown.cancelled() => {}
-outcome = removal_receiver.wait_for(|is_removed| *is_removed) => {
+            outcome = removal_receiver.wait_for(|is_removed| *is_removed) => {
                 if outcome.is_ok() {
                     tracing::error!(
                         "this member was removed from its cluster: basaltd exits, remaining guests keep running. \

@@ -33,6 +33,7 @@ pub struct Packet {
 }
 
 /// Packets logged by the rules of one access control list, oldest first; none if the host has no such log.
+/// `acl_number` identifies the list in the names of its rules: `basalt_acl{acl_number}-...`.
 ///
 /// # Errors
 /// The log exists and cannot be read.
@@ -68,7 +69,7 @@ fn parse_packet(line: &str, prefix: &str) -> Option<Packet> {
     let field_or_empty = |key: &str| fields.get(key).cloned().unwrap_or_default();
     Some(Packet {
         time: time.to_owned(),
-        // `direction=to-lport: icmp`
+        // The protocol follows the direction, as in `direction=to-lport: icmp`.
         protocol: fields.get("direction")?.split_once(": ")?.1.to_owned(),
         source: first_field(&["nw_src", "ipv6_src"])?,
         destination: first_field(&["nw_dst", "ipv6_dst"])?,
@@ -124,7 +125,7 @@ mod tests {
         assert!(parse_packet(&line("basalt_acl12-egress-0", ICMP), "basalt_acl1-").is_none());
         assert!(parse_packet(&line("<unnamed>", ICMP), "basalt_acl1-").is_none());
         assert!(parse_packet(&whole.replace("acl_log", "binding"), "basalt_acl1-").is_none());
-        // Cut off at any point.
+        // A line that is cut off at any point is either skipped or parsed with the right source address.
         for end in 0..whole.len() {
             let half = parse_packet(&whole[..end], "basalt_acl1-");
             assert!(half.is_none_or(|p| p.source == "10.1.0.2"), "{end}");

@@ -1,13 +1,13 @@
 //! Plans moves of running guests away from members with high memory or CPU usage.
 //!
 //! Members are compared by their share: the used fraction of their memory or of their CPUs, whichever is higher. The
-//! ZFS cache does not count, nor does CPU load that does not come from guests, such as a backup. No move changes either
-//! of them, and the next plan would move the guests back.
+//! ZFS cache does not count, nor does CPU load that does not come from guests, such as a backup. Moving a guest reduces
+//! neither of them, and if they counted, the next plan would move the guests back.
 //!
 //! **Invariants.** After a step, the shares of source and target lie between their two previous shares. So no step
 //! increases the difference between the fullest and the emptiest member. Each guest moves at most once, so every plan
-//! ends. A step passes the filters of a placement, and does not concentrate a family (instances with similar names,
-//! such as `web-1` and `web-2`) in one failure domain.
+//! ends. The target of a step meets the same requirements as in any other placement. A step does not concentrate a
+//! family (instances with similar names, such as `web-1` and `web-2`, also called siblings) in one failure domain.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +56,7 @@ pub fn rebalance(view: &ClusterState, liveness: &dyn Liveness, usage: &BTreeMap<
             return None;
         }
         let (owner, _) = instance.placement.owner()?;
+        // An instance's layers are its own configuration and those of its profiles.
         let request = Request {
             excluded_member: Some(owner),
             ..Request::from_layers(view, instance, &profiles.layers(instance))
@@ -146,15 +147,15 @@ impl Utilisation {
 
 struct Plan<'a> {
     capacity: ClusterCapacity<'a>,
-    /// The utilisation of each member, in the order of the candidates.
+    /// The utilisation of each member, in the order of `capacity.candidates`.
     utilisations: Vec<Option<Utilisation>>,
     /// Guests that have not been moved.
     guests: Vec<Guest>,
 }
 
 impl Plan<'_> {
-    /// Adds the move that relieves one of the fullest members the most to the plan, and returns it. Returns `None` if
-    /// the members are balanced, or nothing can be moved.
+    /// Finds the best move away from the fullest member that has a possible move, adds it to the plan, and returns it.
+    /// Returns `None` if the members are balanced, or nothing can be moved.
     fn next_step(&mut self) -> Option<Step> {
         let known_utilisations =
             self.utilisations.iter().enumerate().filter_map(|(index, utilisation)| Some((index, (*utilisation)?)));
@@ -208,7 +209,7 @@ impl Plan<'_> {
         let old_domain = self.capacity.candidates[from].domain_index;
         let new_domain = self.capacity.candidates[to].domain_index;
         let count_siblings = |domain: usize| self.capacity.domains[domain].sibling_count(request);
-        // The old domain counts the instance itself.
+        // The count of the old domain includes the instance itself.
         let keeps_spread = old_domain == new_domain || count_siblings(new_domain) < count_siblings(old_domain);
         keeps_spread && filter::check(self.capacity.view, &self.capacity.candidates[to], request).is_ok()
     }

@@ -17,7 +17,8 @@ pub struct StorageHost {
     /// The member's name, which is recorded in its pools. One host may run several members, each with its own state
     /// directory and pools.
     pub member_name: MemberName,
-    /// Switches running VMs to new qcow2 layers. Without it, a layer that is in use cannot be made read-only.
+    /// The hypervisor interface, which makes a running VM write to a new top layer of its qcow2 disk. If it is `None`,
+    /// a layer that a VM writes to cannot be made read-only.
     pub engine: Option<Arc<dyn Engine>>,
 }
 

@@ -1,4 +1,4 @@
-//! Groups of identities, which hold the permissions.
+//! Requests about groups of identities. Permissions are granted to groups, and an identity has those of its groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +105,8 @@ async fn update(
     permissions: BTreeSet<Permission>,
 ) -> Outcome {
     call.check_etag(|| compute_etag(old_group))?;
-    // The caller's right to change the group was checked against this generation.
+    // The caller's right to change the group was checked against this generation of the group, so the command must be
+    // refused if the group has changed since.
     let expect = Expect::Present(Some(old_group.generation));
     call.propose(Command::Access(AccessCommand::PutGroup { name: name.clone(), expect, description, permissions }))
         .await?;

@@ -27,8 +27,8 @@ struct DownloadKey {
     protocol: Protocol,
     certificate: String,
     fingerprint: Option<Fingerprint>,
-    /// Requests with different policies cannot share a download, because the policy limits the redirects that it
-    /// follows.
+    /// The rule for which servers may be contacted. Requests with different policies cannot share a download, because
+    /// the policy also limits the redirects that the download follows.
     policy: ServerPolicy,
 }
 

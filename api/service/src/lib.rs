@@ -2,25 +2,27 @@
 //!
 //! ```text
 //!   basalt_api --Call, typed request--> instance, volume, network, ... --> commands, ports of this member
-//!   controllers ----------------------> TaskContext: operations, events, pull, wait
+//!   controllers ----------------------> TaskContext: operations, events, image downloads, waits for state changes
 //! ```
 //!
 //! **Purpose.** A function takes a [`Call`] (caller, state view, common parameters) and a request, checks it, proposes
 //! commands, and returns an [`outcome`]. Work that outlives a request or a controller pass runs as an operation.
 //!
-//! **Invariants.** Errors have a kind, which `basalt_api` maps to a status code. Only commands change the model, and this
-//! crate chooses their ids, timestamps, MAC addresses and subnets. It does not place instances, and of the host it reads only
-//! facts about network interfaces. Operations live in the memory of one member; their ids contain its number.
+//! **Invariants.** Errors have a kind, which `basalt_api` maps to a status code. Only commands change the replicated
+//! state, and this crate chooses the ids, timestamps, MAC addresses and subnets in them. It does not place instances,
+//! and reads nothing from the host except facts about network interfaces. An operation lives in the memory of one
+//! member, and its id contains that member's `NodeId`.
 //!
 //! **Failure.** When a member dies, its operations are lost, but the changes that they proposed remain in the
-//! replicated state. A wait fails when the quorum has been lost for a minute and, except for moves, when the instance's
-//! owner is offline.
+//! replicated state. A wait for a change to take effect fails when the quorum has been lost for a minute. It also
+//! fails when the instance's owner is offline, unless it waits for a move.
 
 pub mod access;
 // Delays a response until the members have applied the change.
 pub mod await_applied;
 pub mod backup;
 pub mod backup_target;
+// A host that is not yet in a cluster, and the creation of a cluster.
 pub mod bootstrap;
 pub mod call;
 pub mod certificate;
@@ -40,7 +42,7 @@ mod host_access;
 pub mod identity;
 pub mod image;
 pub mod image_quota;
-// Keeps a client from deleting an original of which another server has an incomplete copy.
+// Keeps a client from deleting an instance or volume after another server has received an incomplete copy of it.
 mod incomplete_copies;
 pub mod instance;
 // How operations refer to an instance.
@@ -49,8 +51,11 @@ mod instance_resource;
 mod leader;
 // Hides the load of members from callers that may not inspect it.
 pub mod load;
+// Sends requests to the API of other members.
 pub mod members;
+// Copies instances and volumes to and from other servers.
 mod migration;
+// Shows and aborts the moves of instances that are in progress.
 pub mod moves;
 pub mod network;
 mod object_lock;
@@ -67,6 +72,7 @@ pub mod protection;
 pub mod pull;
 pub mod redact;
 pub mod render;
+// Refuses to shrink the root disk of a stopped instance below the space that it uses.
 mod root_size;
 // Which disks of an instance its backups and snapshots include.
 mod saved_disks;
@@ -80,6 +86,7 @@ mod snapshot_identity;
 mod spawner;
 pub mod spec;
 pub mod token;
+// Shows one-time tokens as operations, as the LXD API does.
 pub mod token_operation;
 // Audit records for a request's effects on other objects.
 mod trace;

@@ -26,6 +26,16 @@ pub(super) const HARD_LINK: &[u8] = b"hardlink@openssh.com";
 pub(super) const FSYNC: &[u8] = b"fsync@openssh.com";
 const LIMITS: &[u8] = b"limits@openssh.com";
 
+// Packet types, under the names that they have in the draft.
+const SSH_FXP_INIT: u8 = 1;
+const SSH_FXP_VERSION: u8 = 2;
+const SSH_FXP_STATUS: u8 = 101;
+const SSH_FXP_HANDLE: u8 = 102;
+const SSH_FXP_DATA: u8 = 103;
+const SSH_FXP_NAME: u8 = 104;
+const SSH_FXP_ATTRS: u8 = 105;
+const SSH_FXP_EXTENDED_REPLY: u8 = 201;
+
 /// Status codes of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StatusCode {
@@ -106,7 +116,8 @@ pub(super) enum Request<'a> {
     ReadLink {
         path: &'a Path,
     },
-    /// The target comes first, as in OpenSSH. The draft has the reverse order, which no implementation follows.
+    /// In the packet, the link's target comes first, as in OpenSSH. The SFTP draft specifies the reverse order, which
+    /// no implementation follows.
     Symlink {
         target: &'a Path,
         path: &'a Path,
@@ -126,12 +137,12 @@ pub(super) enum Request<'a> {
 pub(super) fn parse_init(packet: &[u8]) -> Result<u32, Malformed> {
     let mut fields = PacketReader(packet);
     match fields.byte()? {
-        1 => fields.u32(),
+        SSH_FXP_INIT => fields.u32(),
         _ => Err(Malformed),
     }
 }
 
-/// Parses a request and its id. A malformed request may still have an id, which the refusal needs.
+/// Parses a request and its id. A malformed request may still have an id, which the error response needs.
 pub(super) fn decode(packet: &[u8]) -> (Option<u32>, Result<Request<'_>, Malformed>) {
     let mut fields = PacketReader(packet);
     match (fields.byte(), fields.u32()) {
@@ -257,7 +268,7 @@ impl PacketWriter {
     }
 
     pub(super) fn version(&mut self) {
-        self.packet(2, |writer| {
+        self.packet(SSH_FXP_VERSION, |writer| {
             writer.u32(VERSION);
             for (name, version) in [(POSIX_RENAME, "1"), (HARD_LINK, "1"), (FSYNC, "1"), (LIMITS, "1")] {
                 writer.string(name);
@@ -267,7 +278,7 @@ impl PacketWriter {
     }
 
     pub(super) fn status(&mut self, id: u32, code: StatusCode, text: &str) {
-        self.packet(101, |writer| {
+        self.packet(SSH_FXP_STATUS, |writer| {
             writer.u32(id);
             writer.u32(code as u32);
             writer.string(text.as_bytes());
@@ -276,14 +287,14 @@ impl PacketWriter {
     }
 
     pub(super) fn handle(&mut self, id: u32, handle: u32) {
-        self.packet(102, |writer| {
+        self.packet(SSH_FXP_HANDLE, |writer| {
             writer.u32(id);
             writer.string(&handle.to_be_bytes());
         });
     }
 
     pub(super) fn data(&mut self, id: u32, data: &[u8]) {
-        self.packet(103, |writer| {
+        self.packet(SSH_FXP_DATA, |writer| {
             writer.u32(id);
             writer.string(data);
         });
@@ -291,7 +302,7 @@ impl PacketWriter {
 
     /// Writes names with their `ls -l` lines and attributes.
     pub(super) fn names(&mut self, id: u32, names: &[(&OsStr, String, Option<&FileAttributes>)]) {
-        self.packet(104, |writer| {
+        self.packet(SSH_FXP_NAME, |writer| {
             writer.u32(id);
             writer.u32(u32::try_from(names.len()).unwrap_or(u32::MAX));
             for (name, ls_line, attributes) in names {
@@ -299,6 +310,7 @@ impl PacketWriter {
                 writer.string(ls_line.as_bytes());
                 match attributes {
                     Some(attributes) => writer.file_attributes(attributes),
+                    // A flags field of 0 means that no attributes follow.
                     None => writer.u32(0),
                 }
             }
@@ -306,7 +318,7 @@ impl PacketWriter {
     }
 
     pub(super) fn attributes(&mut self, id: u32, attributes: &FileAttributes) {
-        self.packet(105, |writer| {
+        self.packet(SSH_FXP_ATTRS, |writer| {
             writer.u32(id);
             writer.file_attributes(attributes);
         });
@@ -315,7 +327,7 @@ impl PacketWriter {
     /// Writes the response to `limits@openssh.com`: the maximum sizes of a packet, a read and a write, and the maximum
     /// number of open handles.
     pub(super) fn limits(&mut self, id: u32, max_handles: usize) {
-        self.packet(201, |writer| {
+        self.packet(SSH_FXP_EXTENDED_REPLY, |writer| {
             writer.u32(id);
             for limit in [MAX_PACKET_BYTES, MAX_DATA_BYTES, MAX_DATA_BYTES, max_handles] {
                 writer.u64(limit as u64);
@@ -380,11 +392,12 @@ impl PacketWriter {
     }
 }
 
-/// Parses the attributes of a file from a server, which may omit those that it does not know.
+/// Parses the attributes of a file from a server, which may omit attributes that it does not know.
 pub(super) fn parse_file_attributes(fields: &mut PacketReader<'_>) -> Result<FileAttributes, Malformed> {
     let mut lookahead = PacketReader(fields.0);
     let flags = lookahead.u32()?;
-    // Read the mode ahead, because it also contains the file type, which `attributes` drops.
+    // Read the mode ahead, because it also contains the file type, which `attributes` drops. The mode follows the
+    // optional size (8 bytes), and the optional uid and gid (8 bytes together).
     lookahead.take(if flags & ATTR_SIZE != 0 { 8 } else { 0 } + if flags & ATTR_UIDGID != 0 { 8 } else { 0 })?;
     let mode = if flags & ATTR_PERMISSIONS != 0 { lookahead.u32()? } else { 0 };
     let attributes = fields.attributes()?;
@@ -422,7 +435,7 @@ fn type_bits(kind: FileKind) -> u32 {
     }
 }
 
-/// Formats an entry like `ls -l`: some clients show nothing else.
+/// Formats a directory entry like `ls -l`. Some clients show only this text, and ignore the attributes.
 pub(super) fn long_name(name: &OsStr, attributes: &FileAttributes) -> String {
     let kind = match attributes.kind {
         FileKind::Fifo => 'p',

@@ -23,7 +23,7 @@ pub struct Checkup {
     pub healthy: bool,
     /// Errors first, then warnings, then notes.
     pub findings: Vec<Finding>,
-    /// Names of the checks that found nothing anywhere.
+    /// Names of the checks that found no problem on any member.
     pub passed: BTreeSet<String>,
     /// Measurements of the members that answered, by name.
     pub hosts: BTreeMap<String, Examined>,
@@ -68,6 +68,7 @@ pub struct Bundle {
 impl Finding {
     /// Returns a finding that concerns no member in particular.
     pub fn new(severity: &str, check: &str, description: impl Into<String>, remedy: impl Into<String>) -> Self {
+        // `station` is the name of the check, `location` the affected member, and `what` the description.
         Finding {
             severity: severity.to_owned(),
             station: check.to_owned(),
@@ -77,7 +78,7 @@ impl Finding {
         }
     }
 
-    /// Returns the same finding about a member.
+    /// Returns the finding with `member` as the member that it concerns.
     pub fn with_location(self, member: &str) -> Self {
         Finding { location: member.to_owned(), ..self }
     }

@@ -6,10 +6,10 @@
 //!
 //! Hello         JSON            first in each direction: the session, and the next chunk that this side expects
 //! Chunk         number, bytes   a part of the stream; each side numbers its own chunks
-//! Compressed    number, bytes   a Chunk, compressed with zstd; sent only to a side whose Hello accepts that
+//! Compressed    number, bytes   a Chunk, compressed with zstd; sent only to a side that accepts compression
 //! Acknowledged  number          all chunks of the other side below this number have been consumed
 //! Done                          this side needs no more data
-//! Unknown                       in place of a Hello: there is no such session here
+//! UnknownSession                in place of a Hello: there is no such session here
 //! ```
 
 use std::io;
@@ -23,6 +23,7 @@ use uuid::Uuid;
 pub const VERSION: u16 = 1;
 /// Largest payload in bytes.
 pub(crate) const MAX_PAYLOAD: usize = 1 << 20;
+/// Size in bytes of the fields before the payload: kind (byte 0), number (1..9), length (9..13) and checksum (13..17).
 const HEADER_SIZE: usize = 17;
 
 /// Greeting of one side.
@@ -131,8 +132,10 @@ mod tests {
             accepts_compression: true,
         };
         let chunk = Frame::Chunk { number: 1 << 40, bytes: Bytes::from_static(b"data") };
-        let packed = Frame::Compressed { number: 2, bytes: Bytes::from_static(b"less") };
-        for frame in [Frame::Hello(hello), chunk, packed, Frame::Acknowledged(9), Frame::Done, Frame::UnknownSession] {
+        let compressed = Frame::Compressed { number: 2, bytes: Bytes::from_static(b"less") };
+        for frame in
+            [Frame::Hello(hello), chunk, compressed, Frame::Acknowledged(9), Frame::Done, Frame::UnknownSession]
+        {
             let mut stream = Vec::new();
             write(&mut stream, &frame).await.unwrap();
             assert_eq!(read(&mut stream.as_slice()).await.unwrap(), frame);

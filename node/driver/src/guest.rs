@@ -142,7 +142,8 @@ pub struct DeviceFile {
     pub mode: u32,
 }
 
-/// A proxy between the host and a container that needs a process. The agent handles proxies with `nat=true`.
+/// A proxy device that relays connections between the host and a container through a process. Proxy devices with
+/// `nat=true` need no process: the agent handles them, and does not pass them to the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proxy {
     /// Device name in the instance's configuration.
@@ -163,7 +164,6 @@ pub struct Limits {
     pub cpu_priority: Option<u32>,
     /// 0 to 10, from `limits.disk.priority`.
     pub disk_priority: Option<u32>,
-    /// Bytes.
     pub memory_bytes: Option<u64>,
     /// Whether `memory_bytes` applies only while the host is short of memory.
     pub is_memory_limit_soft: bool,
@@ -208,9 +208,9 @@ pub struct LowLevelSettings {
     /// `raw.idmap`: host IDs that replace parts of [`Container::id_map`].
     pub host_ids: Vec<HostIds>,
     pub syscalls: Syscalls,
-    /// Whether system calls of another architecture kill the process. Ignored with a complete profile.
+    /// Whether system calls of another architecture kill the process. Ignored with [`Syscalls::Profile`].
     pub denies_compat_syscalls: bool,
-    /// `raw.apparmor`: more rules for its AppArmor profile.
+    /// `raw.apparmor`: more rules for the container's AppArmor profile.
     pub raw_apparmor: Option<String>,
     /// Modules that the host's kernel must have.
     pub kernel_modules: Vec<String>,
@@ -268,11 +268,12 @@ pub struct Vm {
     pub firmware: FirmwareKind,
     /// Whether its operating system is Windows, which gets Hyper-V enlightenments.
     pub is_windows: bool,
-    /// Limits on the CPU with which it boots.
+    /// Restricts the CPU model and features with which the VM boots.
     pub cpu_baseline: Box<Baseline>,
     /// `hardware.nested`: whether the VM needs KVM to run nested VMs.
     pub needs_nested_virtualization: bool,
-    /// Whether its memory is mapped privately, unless a device that it starts with needs shared memory.
+    /// Whether the VM's memory is a private mapping on the host. Ignored if a device that is present at the VM's start
+    /// needs a shared mapping.
     pub private_memory: bool,
     /// Number of virtual CPUs.
     pub vcpu_count: u32,
@@ -288,7 +289,7 @@ pub struct Vm {
     pub skips_agent_metrics: bool,
     /// The guest's address on vsock(7), unique on the host.
     pub vsock_id: u32,
-    /// Rendered templates of the image, which the guest's agent installs at each start.
+    /// Rendered templates of the image, which the guest agent installs at each start.
     pub rendered_templates_directory: PathBuf,
     /// Disk limits, by device. The root disk is keyed as `root`, whatever its device name.
     pub disk_limits: BTreeMap<String, DiskLimits>,
@@ -296,7 +297,7 @@ pub struct Vm {
     pub disk_io: BTreeMap<String, DiskIo>,
     /// Bus of each interface that is not virtio, by device.
     pub nic_buses: BTreeMap<String, NicBus>,
-    /// Whether its agent gives interfaces their [names](Nic::name).
+    /// Whether the guest agent gives interfaces their [names](Nic::name).
     pub agent_renames_interfaces: bool,
     /// Name of the device that is the guest agent's CD, if any.
     pub agent_cd_device: Option<String>,
@@ -306,7 +307,7 @@ pub struct Vm {
     pub iommu: bool,
     /// The NUMA nodes of the host that it is confined to.
     pub numa_nodes: Option<NumaNodes>,
-    /// The device that is its TPM, if it has one.
+    /// Name of the VM's TPM device, if it has one.
     pub tpm_device: Option<String>,
     /// Boot priorities by device, highest first. The root disk is keyed as `root`, and defaults to 0.
     pub boot_priorities: BTreeMap<String, u32>,
@@ -330,7 +331,7 @@ pub enum Guest {
 pub struct GuestSpec {
     pub id: InstanceId,
     pub epoch: Epoch,
-    /// Generation of the configuration behind this spec.
+    /// Generation of the configuration from which this spec was built.
     pub generation: Generation,
     /// The number of this start of the instance (`Run::start_number`). It is stored in the running guest's stamp.
     pub start_number: u64,
@@ -347,7 +348,7 @@ pub struct GuestSpec {
     /// Empty for virtual machines.
     pub proxies: Vec<Proxy>,
     /// Devices that this host cannot provide now, with the reasons; only for running containers. The container keeps
-    /// these devices as they are, and `prepare` fails after it has applied everything else.
+    /// these devices as they are. `InstanceDriver::prepare` applies the rest of this spec, and then returns an error.
     pub missing_devices: BTreeMap<String, String>,
     pub kind_settings: Guest,
 }
@@ -401,8 +402,8 @@ pub struct GuestStatus {
     /// Host pid of the guest's init while it runs.
     pub pid: Option<u32>,
     pub started_at: Option<Timestamp>,
-    /// Whether a start is recorded for the host's current boot. If not, a stopped guest was ended by the host's
-    /// shutdown. A power failure can also lose the record.
+    /// Whether a start of the guest has been recorded since the host last booted. If this is false for a stopped guest,
+    /// the host's shutdown ended the guest. The record of a start can also be lost in a power failure.
     pub started_in_this_boot: bool,
     /// Reason for an abnormal state: the engine failed, the engine paused the guest by itself, or the running guest's
     /// operating system crashed.
@@ -433,7 +434,7 @@ pub struct GuestMetrics {
     pub memory_breakdown: BTreeMap<String, u64>,
     /// Free and available memory, in bytes.
     pub memory_free_and_available: Option<(u64, u64)>,
-    /// By the guest's own name of the device.
+    /// Disk traffic, by the name that the block device has inside the guest.
     pub disks: BTreeMap<String, DiskUsage>,
     pub file_systems: Vec<FileSystemUsage>,
 }
@@ -458,7 +459,7 @@ pub struct Link {
     pub mac: Option<Mac>,
     pub mtu: u32,
     pub up: bool,
-    /// With prefix lengths.
+    /// The IP addresses, each with its prefix length.
     pub addresses: Vec<(IpAddr, u8)>,
     pub received: Traffic,
     pub sent: Traffic,
@@ -513,16 +514,17 @@ pub struct Usage {
     pub oom_kills: u64,
     /// Number of CPUs the guest may use; 0 if the host does not report it.
     pub cpu_count: u32,
-    /// By host block device (`sda`), or by disk of a virtual machine; empty if the host does not count.
+    /// Disk traffic, by host block device (`sda`) or by disk of a virtual machine; empty if the host has no counters.
     pub disks: BTreeMap<String, DiskUsage>,
 }
 
 /// Disk traffic of a guest on one block device since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskUsage {
-    /// Bytes and completed requests.
     pub read_bytes: u64,
+    /// Number of completed read requests.
     pub reads: u64,
     pub written_bytes: u64,
+    /// Number of completed write requests.
     pub writes: u64,
 }

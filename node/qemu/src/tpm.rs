@@ -1,10 +1,11 @@
 //! Starts swtpm, which emulates the TPM of one VM in a process beside QEMU.
 //!
 //! ```text
-//!   <id>/tpm/control    QEMU connects here
-//!   STATE/tpm/          the TPM's persistent state, on the VM's own volume
+//!   <runtime directory>/tpm/control    the socket to which QEMU connects
+//!   <state directory>/tpm/             the TPM's persistent state, on the VM's own volume
 //! ```
-//! The program runs as the guest's user, in the guest's control group, and ends when QEMU does.
+//! swtpm runs in the guest's control group, and ends when QEMU does. It runs as the guest's user, which is the host uid
+//! under which the VM's QEMU runs.
 
 use std::fs::{DirBuilder, Permissions};
 use std::io;
@@ -82,7 +83,8 @@ fn swtpm_command(
     let setpriv_command = ["setpriv", &*uid, &*gid, "--clear-groups", "--no-new-privs"];
     let server_command =
         [&*program, "socket", "--tpm2", "--tpmstate", "dir=.", "--terminate", "--ctrl", &*control_socket];
-    // Ubuntu's profile allows only libvirt's directories. Without it, the program is confined as on Debian, by its user.
+    // Ubuntu's AppArmor profile for swtpm allows only libvirt's directories, so swtpm must run without that profile. It
+    // is then restricted only by its unprivileged user, as on Debian.
     let mut profile_names = apparmor_profiles.lines().filter_map(|line| line.rsplit_once(" (")).map(|(name, _)| name);
     let profile_option =
         profile_names.any(|name| name == PROGRAM || name == program).then_some("--apparmor-profile=unconfined");
@@ -96,7 +98,7 @@ fn swtpm_command(
 }
 
 /// Makes the guest's user the owner of the state directory, because a copy of a VM has another uid. A link in the
-/// directory could lead anywhere, so only regular files with one link are changed.
+/// directory could lead anywhere, so only regular files with a single hard link are changed.
 fn chown_state_directory(directory: &Path, user: u32) -> io::Result<()> {
     block_in_place(|| {
         match DirBuilder::new().mode(0o700).create(directory) {
@@ -155,8 +157,8 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let directory = volume.path().join(VM_TPM_DIRECTORY);
         let elsewhere = volume.path().join("hardware.json");
-        let own = elsewhere.parent().unwrap().metadata().unwrap().uid();
-        let user = own + 7;
+        let original_uid = elsewhere.parent().unwrap().metadata().unwrap().uid();
+        let user = original_uid + 7;
         std::fs::write(&elsewhere, "").unwrap();
         chown_state_directory(&directory, user).unwrap();
         std::fs::write(directory.join("tpm2-00.permall"), "secret").unwrap();
@@ -166,7 +168,7 @@ mod tests {
         let owner = |path: &Path| path.metadata().unwrap().uid();
         assert_eq!(
             [owner(&directory), owner(&directory.join("tpm2-00.permall")), owner(&elsewhere)],
-            [user, user, own]
+            [user, user, original_uid]
         );
         assert_eq!(directory.metadata().unwrap().mode() & 0o777, 0o700);
     }
@@ -198,13 +200,13 @@ mod tests {
         let stream = tokio::time::timeout(Duration::from_secs(30), connected).await.unwrap();
         let pid = u32::try_from(stream.peer_cred().unwrap().pid().unwrap()).unwrap();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let working = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
+        let working_directory = std::fs::read_link(format!("/proc/{pid}/cwd")).unwrap();
         Process::find(pid).unwrap().kill().unwrap();
 
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim();
         let ids = [USER; 4].map(|id| id.to_string()).join("\t");
         assert_eq!([field("Uid:"), field("Gid:"), field("Groups:"), field("NoNewPrivs:")], [&*ids, &*ids, "", "1"]);
         assert_eq!([field("CapPrm:"), field("CapEff:")], ["0000000000000000"; 2]);
-        assert_eq!(working, volume.path().canonicalize().unwrap().join(VM_TPM_DIRECTORY));
+        assert_eq!(working_directory, volume.path().canonicalize().unwrap().join(VM_TPM_DIRECTORY));
     }
 }

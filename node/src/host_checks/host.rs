@@ -12,9 +12,9 @@ pub struct Host {
     pub root: PathBuf,
     /// The state directory, with symbolic links resolved.
     pub state_dir: PathBuf,
-    /// Results of the drivers' probes.
+    /// What the drivers detected when they probed the host, such as the versions of the engines.
     pub facts: HostFacts,
-    /// Whether an agent runs on it, as a member of a cluster.
+    /// Whether an agent runs on the host, as a member of a cluster.
     pub is_member: bool,
 }
 

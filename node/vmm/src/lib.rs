@@ -1,12 +1,16 @@
 //! `basalt-vmm`: the monitor of one microVM on KVM. Its threat model is in `node/vmm/README.md`.
 //!
-//! ```text
-//!   as root, one thread    opens /dev/kvm, disks, taps, logs and sockets; then enters the sandbox       machine, jail
-//!   control (4 threads)    one request for each connection to descriptor 3                              control, protocol
-//!   main                   reboots, power-off, pauses for a full disk                                   machine::life
-//!   CPU n/KVM              runs the guest; its port and memory accesses go to the devices               kvm, device::bus
-//!   one for each device    takes requests from its virtio queues; the serial port has one, too          device
-//! ```
+//! At startup, the process runs as root in a single thread. It opens `/dev/kvm`, disks, taps, logs and sockets (module
+//! `machine`), and then enters its sandbox (`jail`). From then on it has these threads:
+//!
+//! - Four control threads serve the socket that is passed as file descriptor 3, one request per connection (`control`,
+//!   `protocol`).
+//! - The main thread handles reboots and power-off, and pauses the VM when a disk runs out of space (`machine::life`).
+//! - One thread per virtual CPU, named `CPU n/KVM`, runs the guest, and passes its port I/O and MMIO accesses to the
+//!   devices (`kvm`, `device::bus`).
+//! - One thread per virtio device takes requests from the device's queues. The serial port also has a thread
+//!   (`device`).
+//!
 //! **Invariants.** Nothing writes to guest memory while the VM is paused. All input from the guest or its disk is
 //! validated before use. All `unsafe` code is in `sys`.
 //!

@@ -18,14 +18,18 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::facts::{Confinement, Facts, Ipv6Mode, Network, Port, UplinkConnection, gateway_priorities};
 
-/// Duration of a DHCP lease, in seconds. An interface keeps its address for its lifetime.
+/// Duration of a DHCP lease, in seconds. An interface keeps its address as long as it exists, whatever this duration.
 const LEASE_SECONDS: u32 = 3600;
+
+// The values of the argument of `has_nat` that selects the address family.
+const FOR_IPV4: bool = true;
+const FOR_IPV6: bool = false;
 
 /// Reads all logical networks. An interface is left out until it has a hardware address and all addresses that its
 /// network assigns.
 pub fn read(state: &ClusterState) -> Facts {
     let chassis = gateway_chassis(state);
-    // A network's `ovn_number` is its unique part in the names of its northbound rows.
+    // A network's `ovn_number` is a unique number that identifies it in the names of its northbound rows.
     let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.ovn_number > 0;
     let mut networks: BTreeMap<u32, Network> =
         state.networks.values().filter(is_logical).map(|n| (n.ovn_number, network(state, n, &chassis))).collect();
@@ -131,9 +135,8 @@ fn uplink_connection(network: &model::Network, uplink: &model::Network, chassis:
     let attachment6 = network.router_address.ipv6.zip(uplink_subnet6);
     let addresses4 = attachment4.and_then(|(ip, net)| Ipv4Net::new(ip, net.prefix_len()).ok()).map(IpNet::V4);
     let addresses6 = attachment6.and_then(|(ip, net)| Ipv6Net::new(ip, net.prefix_len()).ok()).map(IpNet::V6);
-    // The argument of `has_nat` is `is_ipv4`.
-    let snat4 = if network.has_nat(true) { network.subnet4().zip(attachment4) } else { None };
-    let snat6 = if network.has_nat(false) { network.subnet6().zip(attachment6) } else { None };
+    let snat4 = if network.has_nat(FOR_IPV4) { network.subnet4().zip(attachment4) } else { None };
+    let snat6 = if network.has_nat(FOR_IPV6) { network.subnet6().zip(attachment6) } else { None };
     let snat4 = snat4.map(|(net, (ip, _))| (IpNet::V4(net.trunc()), IpAddr::V4(ip)));
     let snat6 = snat6.map(|(net, (ip, _))| (IpNet::V6(net.trunc()), IpAddr::V6(ip)));
     let hop4 = attachment4.map(|(_, net)| IpAddr::V4(net.addr()));
@@ -166,7 +169,8 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         routes: port.managed_settings.routes.iter().chain(&port.managed_settings.external_routes).copied().collect(),
         proxied_addresses: proxied_addresses_of(state, port, ipv4, ipv6),
         chassis: allowed_chassis(state, port.instance),
-        // `filters_mac` is the setting that drops packets with other source addresses. It is on by default here.
+        // `filters_mac` drops packets whose source address is not the interface's own. On logical networks it is on by
+        // default.
         has_port_security: port.filter.filters_mac.unwrap_or(true),
         isolated: port.filter.isolated,
         rate_limits: port.rate_limits,
@@ -187,10 +191,10 @@ fn proxied_addresses_of(
     if !uplink.is_some_and(listen::uses_l2_proxy) {
         return BTreeSet::new();
     }
-    let unmasked_address4 = if network.has_nat(true) { None } else { ipv4.map(IpAddr::V4) };
-    let unmasked_address6 = if network.has_nat(false) { None } else { ipv6.map(IpAddr::V6) };
+    let non_nat_address4 = if network.has_nat(FOR_IPV4) { None } else { ipv4.map(IpAddr::V4) };
+    let non_nat_address6 = if network.has_nat(FOR_IPV6) { None } else { ipv6.map(IpAddr::V6) };
     let external_addresses = port.managed_settings.external_routes.iter().flat_map(listen::proxied_addresses);
-    unmasked_address4.into_iter().chain(unmasked_address6).chain(external_addresses).collect()
+    non_nat_address4.into_iter().chain(non_nat_address6).chain(external_addresses).collect()
 }
 
 /// Returns the chassis where the instance may be connected: those of its owner and of the target of its migration. The

@@ -1,5 +1,6 @@
-//! Checks for the features that a microVM does not support. These change with releases, so apply must not check them.
-//! The API checks them before it proposes a command, and the agent before it starts a guest.
+//! Checks for the features that a microVM does not support. The supported features change between releases, and apply
+//! must give the same result in every release, so apply must not make these checks. The API makes them before it
+//! proposes a command, and the agent before it starts a guest.
 
 use crate::device::{self, Device, DiskBus, DiskIo, NicBus};
 use crate::instance::{Config, Devices, Engine, Kind, Spec};
@@ -34,7 +35,8 @@ pub fn is_windows(config: &Config) -> bool {
     IMAGE.of(config).any(|(name, value)| name == "os" && value.to_lowercase().contains("windows"))
 }
 
-/// Returns the keys and devices of an instance that conflict with its `vm.engine`. `config` and `devices` are expanded.
+/// Returns the keys and devices of an instance that conflict with its `vm.engine`. `config` and `devices` are expanded:
+/// they include the settings from profiles.
 pub fn engine_conflicts(spec: &Spec, config: &Config, devices: &Devices) -> Vec<Fault> {
     if spec.kind != Kind::VirtualMachine {
         return Vec::new();
@@ -59,7 +61,8 @@ pub fn engine_conflicts(spec: &Spec, config: &Config, devices: &Devices) -> Vec<
     key_faults.chain(device_faults).chain(limit_faults(config, devices)).collect()
 }
 
-/// Returns a fault for each excess device, so that they can be removed from a VM one by one.
+/// Checks the numbers of CPUs, disks and interfaces, and the length of the kernel command line. Each device above a
+/// limit gets its own fault, so that the excess devices can be removed from a VM one by one.
 fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
     let describe_limit = |limit, noun| format!("a microVM has at most {limit} {noun}");
     let mut faults = Vec::new();

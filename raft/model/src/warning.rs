@@ -3,7 +3,7 @@
 //! ```text
 //!   raise -> New <--> Acknowledged      raised again with another message: count increases, status unchanged
 //!              \        /
-//!               Resolved                the cause is gone; if raised again, New, and the count continues
+//!               Resolved                the problem is gone; if raised again: status New, and the count continues
 //! ```
 //! Each [`Cause`] has one record. The code that detects problems compares them with the records
 //! ([`crate::decision::warning`]) and proposes only differences: an unchanged problem causes no writes.
@@ -57,12 +57,13 @@ pub enum Kind {
     WebCertificate,
     /// Level 10: a project has reached its `limits.traffic`.
     TrafficLimit,
-    /// Level 10: a running guest gets a change of its configuration only at its next start.
+    /// Level 10: a change to the configuration of a running guest takes effect only at its next start.
     DeferredChange,
-    /// Level 11: a private key that was shown as part of a certificate is still in use.
+    /// Level 11: a private key is still in use, although the API has exposed it in the PEM text of a certificate.
     ExposedKey,
-    /// Level 11: a copy that is being sent to LXD or Incus lacks part of the original. The warning blocks the first
-    /// deletion of the original, which would end a move. Its `WarningId` is the UUID of the original's volume.
+    /// Level 11: a copy that is being sent to LXD or Incus lacks part of the original. `lxc move` and `incus move` make
+    /// a copy and then delete the original, so the first attempt to delete the original is refused, to prevent a loss
+    /// of data. The warning's `WarningId` is the UUID of the original's volume.
     IncompleteCopy,
 }
 
@@ -165,9 +166,9 @@ pub struct Cause {
 }
 
 impl Cause {
-    /// Whether the warning is raised and resolved outside the leader's warning controller. Warnings about failover or
-    /// the web certificate come from their own controllers, and so does a `StandbyCopy` warning whose `node` is `None`.
-    /// The others come from the affected member.
+    /// Whether the warning is raised and resolved outside the leader's warning controller. Among such warnings, those
+    /// about failover or the web certificate come from their own controllers, and so does a `StandbyCopy` warning whose
+    /// `node` is `None`. The rest of them come from the affected member.
     pub fn has_own_reporter(&self) -> bool {
         match self.kind {
             Kind::MissingHostFacility

@@ -1,7 +1,7 @@
 //! The state machine: applies committed commands and publishes one view of the state per batch.
 //!
 //! Applying never waits for I/O. [`Snapshots::prepare`] writes snapshots from a clone that shares structure with the
-//! live state, and openraft is notified only once the file exists.
+//! live state, and openraft (the consensus engine) is notified only once the file exists.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -60,8 +60,8 @@ pub(crate) struct StateMachine {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: ClusterState,
-    /// The last entry that was not a command for a single instance. Everything else in the state counts as settings,
-    /// which some tasks watch separately.
+    /// The version of the last entry that may have changed the settings. The settings are everything in the state that
+    /// commands for a single instance do not change. Some tasks watch only the settings.
     settings_version: Version,
     /// Whether the batch so far has only changed configurations of instances.
     has_only_spec_updates: bool,
@@ -147,7 +147,8 @@ impl StateMachine {
 
     fn publish(&mut self) {
         self.store_view();
-        self.watchers.wake(self.settings_version, false);
+        let has_only_spec_updates = false;
+        self.watchers.wake(self.settings_version, has_only_spec_updates);
     }
 
     /// Makes the state visible to readers without waking the tasks that wait for a change.
@@ -184,7 +185,8 @@ impl StateMachine {
 ///
 /// [`Cluster::settings_changed_since`]: basalt_model::Cluster::settings_changed_since
 fn has_same_settings(old_state: &ClusterState, new_state: &ClusterState) -> bool {
-    // Only the holders of images are compared: each start from an image changes its time of last use.
+    // Of the images, only the holders are compared, because a command for an instance can change the time at which an
+    // image was last used.
     let image_holders =
         |state: &ClusterState| state.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
     let old_holders: Vec<_> = image_holders(old_state);
@@ -221,14 +223,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // A long batch must not hold up heartbeats, which share this thread.
             tokio::task::consume_budget().await;
         }
-        // Store the view first, because a caller that has its answer must find the change there. Wake the watchers
-        // last, because a dozen tasks would otherwise run before the one that a client waits for.
+        // Store the view before answering, because a caller that has its answer must find the change in the view. Wake
+        // the watchers last, because a dozen tasks would otherwise run before the task that responds to the client.
         self.store_view();
         for (responder, outcome) in answers {
             responder.send(outcome);
         }
         if let Some(applied) = &self.applied {
-            // Tells the proposals that wait for an outcome that the log was applied up to an entry of this leader.
+            // The log has been applied up to an entry of this leader. Proposals that were sent to an earlier leader and
+            // still wait for their outcome are therefore reported as lost.
             self.watchers.channels.proposals.record_leader_reached(*applied.committed_leader_id());
         }
         self.watchers.wake(self.settings_version, self.has_only_spec_updates);
@@ -308,7 +311,7 @@ impl Snapshots {
         self.latest().level_raised_at > self.saved_index()
     }
 
-    /// Writes the snapshot that the engine will ask for next.
+    /// Writes the snapshot that the consensus engine will ask for next.
     pub(crate) async fn prepare(&self) -> io::Result<()> {
         self.write().await?;
         self.0.is_prepared.store(true, Ordering::Release);

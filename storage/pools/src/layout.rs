@@ -41,7 +41,8 @@ pub fn new_root_volume(view: &ClusterState, instance: &Instance, epoch: Epoch, r
     NewVolume { size_accounting: root_size_accounting(view, &root.pool), is_layered, ..volume }
 }
 
-/// Returns how a pool accounts for the size of root volumes, which follows its defaults for storage volumes.
+/// Returns how a pool accounts for the size of root volumes: whether snapshots count towards the size, and whether
+/// the space is reserved. Root volumes use the pool's defaults for storage volumes.
 pub fn root_size_accounting(view: &ClusterState, pool: &PoolName) -> Accounting {
     let Some(pool) = view.pools.get(pool) else { return Accounting::default() };
     Accounting {
@@ -50,8 +51,9 @@ pub fn root_size_accounting(view: &ClusterState, pool: &PoolName) -> Accounting 
     }
 }
 
-/// Returns the volumes among the devices of an instance on member `node`, each with the device's name. A live-migrating
-/// VM needs them on the target before they are placed there.
+/// Returns the storage volumes that an instance uses on member `node`, each with the name and settings of its disk
+/// device. Volumes that are still moving to `node` are included, because a VM in a live migration needs its volumes on
+/// the target before the target owns them.
 pub fn attached_volumes<'a>(
     state: &'a ClusterState,
     node: NodeId,
@@ -85,7 +87,8 @@ pub fn volume_size_accounting(volume: &CustomVolume) -> Accounting {
     Accounting { counts_snapshots: !ZFS_USE_REFQUOTA.of(config), reserves_space: ZFS_RESERVE_SPACE.of(config) }
 }
 
-/// Omits the size of a file system in a pool that does not support size limits. Backups may still specify a size.
+/// Returns `size`, or `None` for a file system volume in a pool that cannot limit its size. Such a volume may still
+/// have a size in its configuration if it comes from a backup.
 fn supported_size(store: &Store, volume: &CustomVolume, size: Option<u64>) -> Option<u64> {
     if volume.content != Content::Files || store.volumes.can_limit_files() { size } else { None }
 }

@@ -1,5 +1,8 @@
 //! The interface of a shared storage backend: registers (a small key-value store for each volume), images with
 //! snapshots, and fencing. A volume's holder is the member that may write to it.
+//!
+//! An image here is the RBD image or file that holds a volume's data. To fence a client is to make sure that it cannot
+//! write to the storage any more. An export is the local file or block device through which a host accesses an image.
 
 use std::fmt::Debug;
 use std::io;
@@ -27,8 +30,8 @@ pub(crate) trait Blocklist: Sync + Debug {
     /// it.
     async fn list_watchers(&self, image: &str) -> Result<Vec<String>, Error>;
 
-    /// Fences a client whose process has ended. Its last writes may still be in flight, and it may still own the
-    /// image's lock.
+    /// Fences a client whose process has ended. This is necessary because its last writes may still be in flight, and
+    /// it may still own the image's lock.
     async fn fence_dead_client(&self, address: &str) -> Result<(), Error>;
 
     /// Fences clients that may only be suspended, and could resume writing at any time.
@@ -43,7 +46,8 @@ pub(crate) trait FileLocks: Sync + Debug {
 
 #[async_trait]
 pub(crate) trait KernelClient: Sync + Debug {
-    /// Makes an image a block device with a client address of its own, and returns its path.
+    /// Maps an image as a block device of the kernel, and returns the device's path. Each mapping is a separate Ceph
+    /// client with its own address.
     async fn map(&self, image: &str) -> Result<String, Error>;
 }
 
@@ -55,14 +59,14 @@ pub(crate) trait Backend: Send + Sync + Debug {
 
     fn fence(&self) -> Fence<'_>;
 
-    /// Returns the means to map images as block devices, if this backend has one.
+    /// Returns the interface that maps images as block devices; `None` if this backend cannot map them.
     fn kernel_client(&self) -> Option<&dyn KernelClient>;
 
-    /// Returns QEMU's block node for an image or one of its snapshots, without its name.
+    /// Returns the options of QEMU's block node for an image or one of its snapshots, without the `node-name`.
     fn block_node(&self, image: &str, snapshot: Option<&str>) -> Value;
 
-    /// Checks that the storage belongs to this pool, which a marker in the storage shows. If the pool `is_new`,
-    /// unmarked storage may be claimed.
+    /// Checks that the storage belongs to this pool, by reading a marker that is kept in the storage. If the pool
+    /// `is_new`, storage without a marker may be taken over for this pool.
     async fn check_ownership(&self, is_new: bool) -> Result<(), Error>;
 
     /// Whether the storage has this pool's marker.
@@ -91,14 +95,15 @@ pub(crate) trait Backend: Send + Sync + Debug {
     /// Creates an image that reads as zeros.
     async fn create_image(&self, image: &str, size: u64) -> Result<(), Error>;
 
-    /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of its ancestors.
+    /// Creates an image from a snapshot, which can be removed afterwards. Returns the number of the new image's
+    /// ancestors: the images in its chain of clones on which it still depends.
     /// `parent` names the image that has the snapshot.
     async fn clone_image(&self, parent: &State, snapshot: &str, image: &str) -> Result<u32, Error>;
 
     /// Grows or shrinks an image. Only allowed for an image that is not the current image of any volume.
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error>;
 
-    /// Gives an image at least this size. It never shrinks, even if the caller is a former holder.
+    /// Grows an image to at least this size. The image never shrinks, even if the caller is a former holder.
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error>;
 
     async fn image_size(&self, image: &str) -> Result<u64, Error>;
@@ -119,7 +124,7 @@ pub(crate) trait Backend: Send + Sync + Debug {
 }
 
 impl dyn Backend + '_ {
-    /// Names the pool in errors.
+    /// Returns the text that identifies the pool in error messages.
     pub(crate) fn error_context(&self) -> &str {
         &self.link().error_context
     }
@@ -146,7 +151,8 @@ impl dyn Backend + '_ {
     }
 }
 
-/// Returns the message that the storage has another owner, with the command that removes its marker.
+/// Returns the error message for storage whose marker says that it belongs to another pool or cluster, `owner`.
+/// `release_command` is the command that removes the marker.
 pub(crate) fn foreign_owner_message(owner: &str, release_command: &str) -> String {
     format!(
         "belongs to {owner}: choose another source. Only if that cluster is lost, run `{release_command}`, and then `basalt recover`"

@@ -1,5 +1,9 @@
 //! Snapshots of shared volumes. A restore clones the snapshot into a new current image, which is atomic and fast.
 //!
+//! An image here is the RBD image or file that holds a volume's data. A volume's manifest lists its current image and
+//! its snapshots; to commit is to write a new manifest to the shared storage. An export makes an image accessible on
+//! this host as a file or block device. `Content::Files` means that the image holds a file system that the host mounts.
+//!
 //! A `State` describes a volume's content at one point: its image, its size and, for a disk only,
 //! `small_files_archive`, the name of an archive with small files such as the firmware state.
 
@@ -28,10 +32,11 @@ impl LockedVolume<'_> {
             self.pool.backend.take_snapshot(&manifest.current_state.image, snapshot).await?;
             return Ok(self.manifest()?.current_state);
         }
-        // Mounting also replays the journal that a lost member has left.
+        // `attach` mounts the file system, which also replays any journal that a failed member has left in it.
         let root = self.attach().await?.volume_directory().join(ROOTFS);
-        // Complete any change of the files' owners to another ID map that a crash has interrupted.
+        // If a crash has interrupted a shift of the files' uids and gids, complete that shift.
         self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
+        // Record the freeze in advance, so that `thaw` also runs if freezing reports an error.
         self.pool.record_frozen(self.id);
         let snapshot_result = match self.export().set_frozen(true).await {
             Ok(()) => self.pool.backend.take_snapshot(&manifest.current_state.image, snapshot).await,
@@ -70,7 +75,7 @@ impl SharedPool {
         state: &State,
         snapshot: Option<&Snapshot>,
     ) -> Result<TreeView, Error> {
-        // A temporary export: a local device for the image, which is closed some time after `scratch` is dropped.
+        // `Scratch` provides a temporary export, which is closed some time after `scratch` is dropped.
         let scratch = Scratch::new(self);
         let export = scratch.export();
         let name = snapshot.map(|snapshot| snapshot.name.as_str());
@@ -84,13 +89,14 @@ impl SharedPool {
         let directory = export.volume_directory.clone();
         let device = export.device();
         let Some(archive) = &state.small_files_archive else {
-            export.mount(replays_journal).await?;
+            let is_writable = replays_journal;
+            export.mount(is_writable).await?;
             let root = directory.join(ROOTFS);
             let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
             let view = TreeView::new(directory, id_map, Some(Box::new(scratch)));
             return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.started_at)));
         };
-        // The register is the store in the pool for the volume's claims, manifests and archives.
+        // A volume's register is a key-value store in the shared storage for its claims, manifests and archives.
         let bytes = self.volume_register(id).get(&archive.key()).await?;
         let target_directory = directory.clone();
         self.backend.run_blocking("unpack files of disk", move || files::unpack(&bytes, &target_directory)).await?;

@@ -1,13 +1,15 @@
 //! The names of the ZFS driver's datasets, snapshots and user properties.
 //!
 //! A branch is a former dataset of a volume that is kept for its snapshots. A view is a temporary dataset: a clone for
-//! reading a snapshot, or a volume under construction.
+//! reading a snapshot, or a volume under construction. A replica is a volume that changes only by receiving snapshots
+//! from another volume. A directory is a dataset that only groups other datasets.
 
 use std::path::{Path, PathBuf};
 
 use basalt_model::{Fingerprint, SnapshotId, VolumeId};
 
-/// Properties that identify the member and state directory that a pool belongs to. `POOL` is set last.
+/// Properties of a pool's root dataset: the member and state directory that the pool belongs to, and the pool's name.
+/// `POOL` is set last, so its presence shows that all three are set.
 pub(super) const MEMBER: &str = "basalt:member";
 pub(super) const STATE_DIR: &str = "basalt:state-dir";
 pub(super) const POOL: &str = "basalt:pool";
@@ -30,7 +32,7 @@ pub(super) const IMAGE_SNAPSHOT: &str = "readonly";
 /// views.
 pub(super) const DIRECTORIES: [&str; 5] = ["instances", "branches", "deleted", "images", "views"];
 
-/// Last part of the name of a disk, which is a child of its volume.
+/// Last part of the name of the zvol that holds a disk. The zvol is a child of its volume's dataset.
 const DISK: &str = "disk";
 /// Prefixes of snapshot names: for user snapshots, and for hidden snapshots that are kept as long as they have clones.
 const USER_PREFIX: &str = "snap-";
@@ -69,6 +71,7 @@ impl Names {
         self.dataset("images", fingerprint.as_str())
     }
 
+    /// The name of the dataset of an image that was removed, but still has clones.
     pub(super) fn deleted_image(&self, fingerprint: &Fingerprint) -> String {
         format!("{}/{fingerprint}", self.directory("deleted"))
     }
@@ -119,7 +122,7 @@ impl Dataset {
         image_snapshot(&self.name)
     }
 
-    /// The directory inside that becomes `/`.
+    /// The directory in the dataset that becomes the guest's `/`.
     pub(super) fn rootfs(&self) -> PathBuf {
         self.mount_point.join("rootfs")
     }
@@ -197,9 +200,9 @@ mod tests {
 
     #[test]
     fn disks_follow_their_volumes() {
-        for (volume, of) in [("p/disk/i", "p/disk/i/disk"), ("p/i@snap-s", "p/i/disk@snap-s")] {
-            assert_eq!(zvol_of(volume), of);
-            assert!(is_zvol(of) && !is_zvol(volume));
+        for (volume, zvol) in [("p/disk/i", "p/disk/i/disk"), ("p/i@snap-s", "p/i/disk@snap-s")] {
+            assert_eq!(zvol_of(volume), zvol);
+            assert!(is_zvol(zvol) && !is_zvol(volume));
         }
     }
 }

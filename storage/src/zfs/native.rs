@@ -6,9 +6,12 @@
 //!   volume with a zvol    "zfs+disk", the dataset's stream, the zvol's stream: each in length-prefixed pieces, ended by an empty piece
 //! ```
 //!
-//! ZFS accepts an incremental stream only on top of its base snapshot, which it identifies by its own GUID. A snapshot
-//! that was copied within a pool has a new GUID, so streams based on it cannot be received on top of the original. A
-//! stream is never trusted: it is received into a private dataset.
+//! The streams of the dataset (`StreamPart::Volume`) and of the zvol (`StreamPart::Disk`) are called parts. `point` is
+//! the snapshot that is sent or received. A token is a resume token of ZFS, prefixed with one character for its part.
+//!
+//! ZFS accepts an incremental stream only on top of its base snapshot, which it identifies by the ZFS property `guid`,
+//! not by Basalt's GUID of the state. A snapshot that was copied within a pool has a new `guid`, so streams based on it
+//! cannot be received on top of the original. A stream is never trusted: it is received into a private dataset.
 
 mod parts;
 
@@ -206,14 +209,17 @@ impl NativeBuild for ZfsBuild {
         input.read_exact(&mut head).await.map_err(|error| self.stream_read_error(error))?;
         progress.add(head.len() as u64);
         let has_zvol = head == ZVOL_STREAM_MAGIC;
+        // A framed stream consists of length-prefixed pieces.
         let mut input = Input { from: input, progress, is_framed: has_zvol, remaining_in_piece: 0 };
         let name = names::user_snapshot(&self.dataset.name, point);
-        // In place means directly into the volume's dataset. The snapshot then gets its name only once it is complete.
+        // A build that is "in place" receives directly into the volume's dataset. The snapshot then has a temporary
+        // name until all its parts have arrived.
         let receive_name = if self.is_in_place() { names::incoming_snapshot(&self.dataset.name) } else { name.clone() };
         let parts = if has_zvol { &[StreamPart::Volume, StreamPart::Disk][..] } else { &[StreamPart::Volume] };
         for part in parts {
             let head: &[u8] = if has_zvol { &[] } else { &head };
             if resumed_part == Some(StreamPart::Disk) && *part == StreamPart::Volume {
+                // The dataset's part has already been received, so it must be empty in the resumed stream.
                 match input.read(&mut [0]).await.map_err(|error| self.stream_read_error(error))? {
                     0 => continue,
                     _ => return Err(Error::invalid("stream refused", "it repeats data already received")),
@@ -274,6 +280,7 @@ impl ZfsBuild {
     async fn receive_part(&self, command: Invocation, head: &[u8], input: &mut Input<'_>) -> Result<(), Error> {
         let zfs = &self.store.zfs;
         let mut process = zfs.runner.stream(command).await.map_err(|error| self.receive_error(error))?;
+        // `pipe_result` says whether `zfs receive` has read the whole part.
         let pipe_result = match process.stdin.take() {
             Some(mut pipe) => input.pipe_part_to(head, &mut pipe).await,
             None => Ok(true),

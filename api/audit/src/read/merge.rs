@@ -12,7 +12,7 @@ use basalt_types::audit::Record;
 
 use super::MemberPage;
 
-/// For each member, the sequence number below which its records are still to come.
+/// A sequence number for each member. The member's records with lower numbers have not been returned yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cursor(BTreeMap<NodeId, u64>);
 
@@ -21,7 +21,7 @@ impl Cursor {
         self.0.get(&member).copied().unwrap_or(u64::MAX)
     }
 
-    /// Whether earlier pages had all records of this member.
+    /// Whether the earlier pages have returned all records of this member.
     pub fn has_finished(&self, member: NodeId) -> bool {
         self.position_of(member) == 0
     }
@@ -74,7 +74,8 @@ pub fn merge(
         (*member, next_position(member_page).map_or(0, |log_position| log_position.before_sequence))
     }));
     let has_more = member_pages.iter().any(|(member, _)| !cursor.has_finished(*member));
-    // The end of a very short operation may have been queued before its request, so the records are sorted again.
+    // A member's log is not strictly ordered by time: the record for the end of a very short operation may precede the
+    // record of the request that started it. So the records are sorted again.
     page.sort_by_key(|(position, _)| Reverse(position.time_micros));
     (page.into_iter().map(|(_, record)| record).collect(), has_more.then_some(cursor))
 }
@@ -84,10 +85,10 @@ mod tests {
     use super::*;
     use crate::read::LogPosition;
 
-    fn part(times: &[u64], rest: Option<u64>) -> MemberPage {
+    fn part(times: &[u64], resume_time: Option<u64>) -> MemberPage {
         let at = |time: u64| LogPosition { before_sequence: time * 10, time_micros: time };
         let record = |time: &u64| (at(*time), Record { count: *time, ..Record::default() });
-        MemberPage { records: times.iter().map(record).collect(), resume_position: rest.map(at) }
+        MemberPage { records: times.iter().map(record).collect(), resume_position: resume_time.map(at) }
     }
 
     fn merged(parts: [MemberPage; 2], limit: usize) -> (Vec<u64>, Option<String>) {

@@ -76,7 +76,8 @@ fn status_and_message(state: &ClusterState, member: &Member) -> (&'static str, S
         }
         (Health::Online, Duty::Active) => ("Online", "Fully operational".into()),
     };
-    // The leader may receive heartbeats from a member that it cannot connect to.
+    // The leader may receive heartbeats from a member that it cannot connect to. A warning then describes the problem,
+    // and its text replaces the default message. A warning's `cause` identifies the problem that it is about.
     let cause = member.unreachable_warning_cause();
     let is_open_warning = |warning: &&Warning| warning.cause == cause && warning.status != Status::Resolved;
     let unreachable_message = state.warnings.values().find(is_open_warning).map(|warning| warning.message.clone());
@@ -168,7 +169,8 @@ pub async fn put(call: Call, name: String, body: wire::MemberPut) -> Outcome {
     let member = find(&call, &name)?;
     let groups = body.groups.clone().unwrap_or_default();
     let config = body.config.clone().unwrap_or_default();
-    update(&call, &member, body, groups, config, true).await
+    let replaces_all = true;
+    update(&call, &member, body, groups, config, replaces_all).await
 }
 
 pub async fn patch(call: Call, name: String, body: wire::MemberPut) -> Outcome {
@@ -176,7 +178,8 @@ pub async fn patch(call: Call, name: String, body: wire::MemberPut) -> Outcome {
     let current_groups = member.groups.iter().map(ToString::to_string).collect();
     let groups = body.groups.clone().unwrap_or(current_groups);
     let config = spec::config_after_patch(&member.config, body.config.clone().unwrap_or_default());
-    update(&call, &member, body, groups, config, false).await
+    let replaces_all = false;
+    update(&call, &member, body, groups, config, replaces_all).await
 }
 
 async fn update(
@@ -190,8 +193,8 @@ async fn update(
     call.check_etag(|| compute_etag(member))?;
     spec::check_changed_config(&call.view, keys::member::TABLE, &config, &member.config)?;
     let roles = body.roles.as_deref().map_or_else(|| Ok(member.roles.clone()), parse_assignable_roles)?;
-    // The default group implicitly contains every member until it is stored. A request that omits it therefore stores
-    // it first, below.
+    // As long as the default group has no stored record, it implicitly contains every member. If the request removes
+    // the member from the default group, that record must therefore be stored first, which is done below.
     let omits_default_group = call.view.is_implicit_default_group(DEFAULT_GROUP)
         && body
             .groups
@@ -199,7 +202,7 @@ async fn update(
             .is_some_and(|requested_names| !requested_names.iter().any(|name| name == DEFAULT_GROUP));
     let groups: BTreeSet<GroupName> = groups
         .into_iter()
-        // In LXD and Incus every member is in the default group, and clients may send that back.
+        // In LXD and Incus every member is in the default group, so clients may list that group in a request.
         .filter(|name| !call.view.is_implicit_default_group(name))
         .map(|g| GroupName::new(g).map_err(|e| Error::invalid("groups", e)))
         .collect::<Result<_, _>>()?;
@@ -256,7 +259,8 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let member = find(&call, &name)?;
     let force = call.parameters.force;
     if force {
-        // Members can also be removed below feature level 10, where apply does not check this.
+        // Refuse the removal while instances could still be taken over by other members. Apply makes the same check,
+        // but only from feature level 10 on.
         call.view.check_forced_removal(member.id)?;
     }
     call.ports.membership.remove(member.id, force).await?;
@@ -290,6 +294,7 @@ pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberSta
     let pools = telemetry.pool_space().into_iter().map(|(name, (free, total))| {
         let space = Usage { used: total.saturating_sub(free), total };
         let is_shared = PoolName::new(name.as_str()).is_ok_and(|pool| call.view.is_shared_pool(&pool));
+        // Identifies the underlying storage: pools that share their space get the same text.
         let disk = match device_numbers.get(&name) {
             _ if is_shared => format!("pool {name}"),
             Some(device) => format!("device {device} of {}", member.name),
@@ -310,8 +315,9 @@ pub async fn get_state(call: Call, name: String) -> ObjectResult<wire::MemberSta
     })
 }
 
+/// Evacuates, restores or fences a member.
 pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) -> Outcome {
-    // The request carries out a plan from `plan_state_change`.
+    // A request with a plan from `plan_state_change` is handled by the leader, where plans are computed.
     if body.plan.is_some() {
         call.forward_to_leader()?;
     }
@@ -322,6 +328,7 @@ pub async fn set_state(call: Call, name: String, body: wire::MemberStatePost) ->
     }
 }
 
+/// Returns what `set_state` would do with each affected instance, without changing anything.
 pub async fn plan_state_change(
     call: Call,
     name: String,
@@ -369,7 +376,7 @@ mod tests {
     fn without_a_majority_other_members_are_not_known_to_be_online() {
         let state = ClusterState::default();
         let status = |number, stale, silence: Option<u64>| {
-            let standing = RaftStatus {
+            let raft_status = RaftStatus {
                 local_id: NodeId(1),
                 leader: None,
                 term: 1,
@@ -380,7 +387,7 @@ mod tests {
                 last_log_index: 0,
                 applied_index: basalt_model::Version(0),
             };
-            status_without_quorum(&state, &standing, &testing::member(NodeId(number), "n")).map(|(status, _)| status)
+            status_without_quorum(&state, &raft_status, &testing::member(NodeId(number), "n")).map(|(status, _)| status)
         };
         assert_eq!([status(2, true, Some(20)), status(2, true, None)], [Some("Unknown"); 2]);
         assert_eq!([status(1, true, None), status(2, true, Some(1)), status(2, false, None)], [None; 3]);

@@ -1,4 +1,6 @@
 //! Balances the load of the cluster: moves running instances away from the most loaded members, one after another.
+//!
+//! A `Step` is one move as the scheduler computes it, and a `Plan` describes one such move to a client.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +54,7 @@ pub async fn post(call: Call, body: RebalancePost) -> Outcome {
         let mut moved_count = 0;
         let mut failures = Vec::new();
         for (index, step) in steps.iter().enumerate() {
+            // The previous move may have disabled cancellation for its irreversible part.
             handle.allow_cancel();
             match execute_step(&call, *step, &format!("{} of {}", index + 1, steps.len()), &handle).await {
                 Ok(true) => moved_count += 1,
@@ -102,14 +105,15 @@ fn compute_steps(call: &Call, live_states: &LiveStates) -> Result<Vec<Step>, Err
 fn guest_usage(live_state: &LiveState) -> Usage {
     let cache_bytes = live_state.memory_bytes_by_use.get("inactive_file").copied().unwrap_or_default();
     let window_micros = clock::now().0.saturating_sub(live_state.started_at.0).max(MIN_CPU_WINDOW_MICROS);
+    let cpu_micros = live_state.cpu_ns as f64 / 1000.0;
     Usage {
         memory: live_state.memory_used_bytes.saturating_sub(cache_bytes),
-        busy_cpus: live_state.cpu_ns as f64 / 1000.0 / window_micros as f64,
+        busy_cpus: cpu_micros / window_micros as f64,
     }
 }
 
 /// Moves an instance if it still runs on the same member, no evacuation has started there, and the target can still
-/// accept it. Returns whether it was moved.
+/// accept it. Returns whether it was moved. `position_text`, such as "2 of 5", is for the progress message.
 async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &OperationHandle) -> Result<bool, Error> {
     let view = call.latest_view();
     let is_still_on_source =

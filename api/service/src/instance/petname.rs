@@ -2,6 +2,9 @@
 
 use rand::seq::IndexedRandom;
 
+/// A name that grows beyond this length is discarded, so that it remains a valid instance name.
+const MAX_NAME_LENGTH: usize = 60;
+
 const ADJECTIVES: &[&str] = &[
     "able", "active", "amber", "apt", "bold", "brave", "bright", "brisk", "calm", "careful", "clear", "clever", "cool",
     "crisp", "deep", "eager", "early", "easy", "fair", "fast", "fine", "firm", "fresh", "gentle", "glad", "golden",
@@ -27,9 +30,9 @@ pub(crate) fn generate(is_taken: impl Fn(&str) -> bool) -> String {
     let mut pick_word = |words: &[&'static str]| words.choose(&mut random).copied().unwrap_or("guest");
     let mut name = format!("{}-{}", pick_word(ADJECTIVES), pick_word(ANIMALS));
     while is_taken(&name) {
-        // Longer each time, so that the loop ends even if every short name is in use.
+        // Prepend another adjective, so that the loop ends even if every short name is in use.
         name = format!("{}-{name}", pick_word(ADJECTIVES));
-        if name.len() > 60 {
+        if name.len() > MAX_NAME_LENGTH {
             name = format!("{}-{}", pick_word(ADJECTIVES), pick_word(ANIMALS));
         }
     }

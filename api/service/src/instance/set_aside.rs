@@ -1,8 +1,9 @@
 //! Sets aside (removes or disables) saved settings that have become invalid, so that an instance can still be restored
 //! with its data.
 //!
-//! An interface stays in the configuration as a device of type `none`. That masks the interface of a profile, which may
-//! have no filters, and keeps its settings for a later start.
+//! A network interface that is set aside stays in the configuration as a device of type `none`. This device keeps the
+//! interface's settings, so that a later start can reconnect it. It also masks a profile's interface of the same name,
+//! which could otherwise connect the guest without its packet filters.
 
 use basalt_model::instance::Spec;
 use basalt_model::keys::{disk, instance, nic};
@@ -13,8 +14,8 @@ use crate::backup::addresses::Addresses;
 use crate::error::Error;
 use crate::spec;
 
-/// Marks a device of type `none` as an interface that was set aside. Interfaces accept `user.*` keys, so changing the
-/// type is enough to connect it by hand.
+/// Marks a device of type `none` as an interface that was set aside. Interfaces accept `user.*` keys, so a user can
+/// reconnect the interface by changing only the device's type, without removing this key.
 pub(super) const SET_ASIDE_KEY: &str = "user.set_aside";
 
 /// Maximum number of settings that are tested one by one. A backup file may have any number.
@@ -42,7 +43,7 @@ pub(crate) fn disconnect_or_detach(
     }
     let mut disconnected_device = with_type(properties.clone(), "none");
     disconnected_device.insert(SET_ASIDE_KEY.to_owned(), true.to_string());
-    // The name and the values may come from a backup file.
+    // Validate the device, because its name and values may come from an untrusted backup file.
     if let Ok(validated_devices) =
         spec::validate_devices(view, [(name.to_owned(), disconnected_device)].into(), &Devices::new())
     {
@@ -139,8 +140,10 @@ pub(crate) fn disable_refused_settings(
     omitted_settings
 }
 
-/// Whether a key is never set aside. Without its limits, an instance would escape the quota that refuses it.
+/// Whether a key is never set aside. The `limits.*` keys are kept because an instance that exceeds a quota would
+/// otherwise be accepted without its limits.
 fn is_always_kept(key: &str) -> bool {
+    // A family is all keys that match a pattern such as `user.*`. `wildcard_part` is `None` for any other key.
     let families = [&instance::ENVIRONMENT, &instance::IMAGE, &instance::USER, &instance::VOLATILE];
     key.starts_with("limits.") || families.iter().any(|family| family.wildcard_part(key).is_some())
 }

@@ -1,4 +1,7 @@
 //! Waits until the owner of an instance or a storage volume has created, removed or unpacked a backup.
+//!
+//! `until` calls its closure on every change of the replicated state, until the closure returns a result. `created`
+//! waits until a new instance exists.
 
 use basalt_model::command::{BackupCommand, VolumeCommand};
 use basalt_model::snapshot::Stage;
@@ -28,7 +31,7 @@ pub async fn created_or_delete(tasks: &TaskContext, volume: VolumeId, id: Snapsh
     })
     .await;
     if outcome.is_err() && tasks.view().backups.contains_key(&(volume, id)) {
-        // If this fails, the leader removes the record after a while.
+        // If this command fails, the leader removes the backup's record after a while.
         let command = Command::Backup(BackupCommand::Delete { volume, id });
         if let Err(error) = tasks.propose(command).await {
             tracing::warn!(backup = %id, %error, "cannot delete a backup that failed");
@@ -52,7 +55,7 @@ pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Resu
 /// transfers its content. Deletes the instance if the transfer or the creation fails.
 ///
 /// # Errors
-/// The content could not be delivered, or the instance could not be made of it.
+/// The content could not be delivered, or the instance could not be created from that content.
 pub async fn unpacked_or_delete(
     tasks: &TaskContext,
     id: InstanceId,
@@ -66,7 +69,8 @@ pub async fn unpacked_or_delete(
     created(tasks, id, handle).await
 }
 
-/// Deletes a restored instance or storage volume that must not be kept.
+/// Deletes a restored instance or storage volume after its restore has failed. An instance's root volume has the same
+/// UUID as the instance, so `id` can identify either.
 pub async fn delete_restored(tasks: &TaskContext, id: VolumeId) {
     if tasks.view().instances.contains_key(&InstanceId(id.0)) {
         return delete_failed_instance(tasks, InstanceId(id.0)).await;

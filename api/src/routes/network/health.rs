@@ -24,8 +24,8 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Handles `GET /1.0/networks/{name}/load-balancers/{listen}/state`. A member without a southbound database forwards
-/// the request to one that has it.
+/// Handles `GET /1.0/networks/{name}/load-balancers/{listen}/state`. A member that cannot query OVN's southbound
+/// database forwards the request to a member that can.
 async fn get(call: HttpCall, name: String, listen_address: String) -> Reply {
     let (network, balancer) = balancer::find_visible(&call, &name, &listen_address).await?;
     // OVN 23.03 does not check load balancers with an IPv6 address, because its health checks find the backends by ARP.

@@ -33,7 +33,8 @@ pub(crate) fn routes() -> Vec<Route> {
     ]
 }
 
-/// Handles `GET /1.0/network-trace`. This member responds if it can, otherwise the instance's owner does.
+/// Handles `GET /1.0/network-trace`. If this member cannot run OVN traces, it forwards the request to the instance's
+/// owner.
 async fn get(call: HttpCall) -> Reply {
     let project = call.project()?;
     let payload = parse_payload(&call)?;
@@ -102,7 +103,8 @@ fn parse_payload(call: &HttpCall) -> Result<Payload, Error> {
     }
 }
 
-/// Returns the names of logical ports for this caller; those in projects that the caller may not see stay anonymous.
+/// Returns a description of each OVN logical port, by port name. Ports in projects that the caller may not see get an
+/// anonymous description.
 fn port_labels(call: &HttpCall) -> BTreeMap<String, String> {
     let labels = port::all_logical_ports(&call.view).into_iter().map(|port| {
         let instance = port.instance;
@@ -112,6 +114,7 @@ fn port_labels(call: &HttpCall) -> BTreeMap<String, String> {
             } else {
                 format!("{}/{}", instance.project, instance.name)
             };
+            // The name of the instance's owner; "none" in a single-member cluster, and empty if there is no owner.
             let member = render::location(&call.view, instance);
             match member.as_str() {
                 "" | "none" => format!("{} of {instance_name}", port.device),

@@ -8,13 +8,13 @@ use std::ops::RangeInclusive;
 pub(super) type Point = [f32; 8];
 
 const GAP: Point = [f32::NAN; 8];
-/// The column that is folded to its maximum. The others are folded to their means.
+/// The column of a point that has the peak CPU usage. When points are combined, this column gets the maximum, and the
+/// other columns get the mean.
 const PEAK_COLUMN: usize = 1;
 
 #[derive(Debug, Clone)]
 pub(super) struct Ring {
     pub(super) step_secs: u64,
-    /// The newest slot.
     newest_slot: u64,
     points: Vec<Point>,
 }
@@ -48,7 +48,8 @@ impl Ring {
     /// Sets the point that covers `time`. Slots that were skipped become gaps.
     pub(super) fn put(&mut self, time: u64, point: Point) {
         let slot = time / self.step_secs;
-        // A ring that was written while the clock was far ahead would otherwise take no more points.
+        // Clear the ring if all its points have expired, or if `time` is before its oldest slot. Without the second
+        // condition, a ring that was written while the clock was far ahead would accept no more points.
         if slot < *self.stored_slots().start() || self.has_expired(time) {
             self.points.fill(GAP);
             self.newest_slot = slot;
@@ -62,7 +63,8 @@ impl Ring {
         self.points[slot_index] = point;
     }
 
-    /// Combines into one point the points of the longer interval, of `interval_secs` seconds, that contains `time`.
+    /// Combines all points of an interval into one point. The interval contains `time`, is `interval_secs` seconds
+    /// long, and begins at a multiple of its length.
     pub(super) fn combine_interval(&self, time: u64, interval_secs: u64) -> Point {
         let first_slot = time / interval_secs * interval_secs / self.step_secs;
         std::array::from_fn(|column| {
@@ -79,7 +81,7 @@ impl Ring {
         })
     }
 
-    /// Fills the gaps up to `now` with the points of another ring of the same shape.
+    /// Fills the gaps up to `now` with the points of another ring that has the same step and number of slots.
     pub(super) fn fill_gaps_from(&mut self, other: &Ring, now: u64) {
         let is_gap = |point: Point| point.iter().all(|value| value.is_nan());
         for slot in other.stored_slots().take_while(|slot| *slot <= now / other.step_secs) {

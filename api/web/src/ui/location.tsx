@@ -7,7 +7,10 @@ import { escapeNode } from "./Text";
 export const BASE_PATH = "/ui";
 export const history = createBrowserHistory();
 
-/** Search parameters that every link keeps, unless it sets them itself. */
+/**
+ * Search parameters that every link keeps, unless it sets them itself. `project` is the selected project, and `all` is
+ * set while all projects are shown.
+ */
 const PRESERVED_PARAMS = ["project", "all"];
 
 type Search = Record<string, string | undefined>;
@@ -50,7 +53,7 @@ export function useSearchParam(name: string, fallback = ""): [string, (value: st
   return [value ?? fallback, (newValue) => setSearch({ [name]: newValue === fallback ? "" : newValue })];
 }
 
-/** The segment `$name` of the route's path. */
+/** Returns a path parameter: for the name `pool`, the URL segment that matches `$pool` in the route's path. */
 export function useParam(name: string): string {
   return useParams({ strict: false, select: (params: Search) => params[name] ?? "" });
 }

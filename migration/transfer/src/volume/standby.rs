@@ -6,7 +6,9 @@
 //!
 //! In a `Request`, `destination_volume` is the id of the copy, `receiver_states` lists the states (snapshots) that the
 //! receiver has, `replaced_states` those of a copy that is being replaced, and `can_describe_content` says whether it
-//! can describe existing content by checksums. A round state is a snapshot that `prepare_round` has recorded.
+//! can describe existing content by checksums. `snapshots` has the snapshots to send, each with its id here and its id
+//! at the receiver. A round snapshot is a snapshot that `prepare_round` has recorded. An export is *recalled* when it
+//! must end early, for example because another operation waits for the volume.
 
 mod round;
 
@@ -112,8 +114,8 @@ impl Exporter {
         }
     }
 
-    /// Formats an error with the name of this member, because the standby copy's pool has the same name as the pool
-    /// here.
+    /// Prefixes an error with the name of this member. The receiver's pool has the same name as the pool here, so the
+    /// error would otherwise not show which of the two pools has failed.
     fn with_member_name(&self, error: &StepError) -> String {
         let view = self.sender.cluster.view();
         let local_member = self.sender.cluster.raft_status().local_id;
@@ -132,24 +134,22 @@ impl Exporter {
     }
 
     async fn export_to(&self, standby_member: NodeId, request: &Request) -> Result<VolumeExport, StepError> {
-        let Request { source_volume: source, epoch, content_snapshot: point, .. } = *request;
+        let Request { source_volume: source, epoch, content_snapshot, .. } = *request;
         let pools = &self.sender.pools;
         let local_member = self.sender.cluster.raft_status().local_id;
-        let send_slot = self
-            .slots
-            .acquire(request.destination_volume, !request.can_describe_content && request.receiver_states.is_empty())
-            .await;
+        let is_first_copy = !request.can_describe_content && request.receiver_states.is_empty();
+        let send_slot = self.slots.acquire(request.destination_volume, is_first_copy).await;
         // Serializes the snapshots for the standby copies on different members. The owner keeps no standby copy itself,
         // so nothing else uses the lock with this id.
         let _snapshot_lock = pools.volume_lock(VolumeId::standby(source, local_member)).write().await;
-        let volume_request =
-            VolumeRequest { source_volume: source, epoch, content_snapshot: point, target_epoch: None };
+        let volume_request = VolumeRequest { source_volume: source, epoch, content_snapshot, target_epoch: None };
         let (pool, store) = self.sender.check_and_find_pool(&volume_request).await?;
         let view = self.sender.cluster.view();
         let pool = view.pools.get(&pool);
         let has_instant_clones = pool.is_some_and(|pool| pool.kind.has_instant_clones());
         let volume_lock = self.sender.lock_for_reading(&volume_request, has_instant_clones).await?;
-        // A resumed transfer may have all its snapshots already.
+        // No new base is taken if the last snapshot belongs to a round, or if no snapshot is requested. The latter
+        // happens when a resumed transfer has already received all its snapshots.
         if has_instant_clones
             && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_snapshot(*state))
         {
@@ -157,23 +157,25 @@ impl Exporter {
         }
         let export_lock = pools.volume_lock(source).lock_for_export().await;
         let mut snapshot_locks = Vec::new();
-        for snapshot in request.snapshots.iter().map(|(source_id, _)| *source_id).chain(point) {
+        for snapshot in request.snapshots.iter().map(|(source_id, _)| *source_id).chain(content_snapshot) {
             snapshot_locks.push(pools.volume_lock(snapshot_lock_key(snapshot)).read().await);
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(volume_lock);
-        let transfer_snapshot = match point {
+        let transfer_snapshot = match content_snapshot {
             None => self.sender.snapshot_if_written(&store, source, Recurrence::Periodic).await?,
             Some(_) => None,
         };
         let transfer_snapshot_id = transfer_snapshot.as_ref().map(|transfer_snapshot| transfer_snapshot.snapshot);
-        // The next transfer reuses the files of this snapshot, and then reads only those that have changed.
-        if let Some(snapshot) = transfer_snapshot_id.or(point.filter(|point| RoundState::is_round_snapshot(*point)))
+        // Cache the checksums of the snapshot's files. The snapshot for the next transfer reuses these files, so that
+        // transfer has to read only the files that have changed.
+        if let Some(snapshot) =
+            transfer_snapshot_id.or(content_snapshot.filter(|id| RoundState::is_round_snapshot(*id)))
             && request.can_describe_content
         {
             store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
-        let freeze = match transfer_snapshot_id {
+        let snapshot_policy = match transfer_snapshot_id {
             Some(snapshot) => Freeze::Taken(snapshot),
             None if has_instant_clones => Freeze::Always,
             None => Freeze::Never,
@@ -182,7 +184,7 @@ impl Exporter {
         let compress = TRANSFER_COMPRESSION.of(&view.config);
         Ok(VolumeExport {
             store,
-            snapshot_policy: freeze,
+            snapshot_policy,
             rate_limit: rate,
             compress,
             lock: Box::new((transfer_snapshot, export_lock, snapshot_locks, send_slot)),
@@ -190,7 +192,8 @@ impl Exporter {
     }
 }
 
-/// Returns the key of the lock that is held while a snapshot is sent. No volume has the id of a snapshot.
+/// Returns the key of the lock that is held while a snapshot is sent. The snapshot's id can serve as the key of a
+/// volume lock, because no volume has the same id.
 fn snapshot_lock_key(snapshot: SnapshotId) -> VolumeId {
     VolumeId(snapshot.0)
 }
@@ -248,8 +251,9 @@ impl SendSlots {
         slot
     }
 
-    /// Frees the slot of a transfer that waits for its receiver. If the receiver returns, the transfer finishes without
-    /// a slot, because it holds locks for which transfers with a slot may be waiting.
+    /// Frees the slot of a transfer that waits for its receiver. If the receiver responds again, the transfer finishes
+    /// without a slot. Waiting for a new slot could deadlock, because the transfers that have the slots may be waiting
+    /// for locks that this transfer holds.
     fn release(&self, copy_id: VolumeId) {
         let slot = self.by_copy.lock().remove(&copy_id);
         if let Some(slot) = slot.as_ref().and_then(Weak::upgrade) {
@@ -302,7 +306,6 @@ async fn take_next_base(records: &TemporarySnapshots, store: &Store, request: &R
 /// have. Returns the pool of each volume, and the locks.
 pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec<Store>, Vec<VolumeGuard>), StepError> {
     let pools = &ctx.pools;
-    // The keeper is the member that keeps the standby copies.
     let records = base_snapshots(&ctx.pools, request.standby_member);
     let mut stores = Vec::new();
     let mut locks = Vec::new();
@@ -330,7 +333,7 @@ pub async fn sweep_base_snapshots(ctx: &Context) {
     let view = ctx.cluster.view();
     let pools = &ctx.pools;
     let open_stores: Vec<Store> = pools.ready_pools().into_iter().map(|(_, store)| store).collect();
-    let are_all_pools = open_stores.len() == view.pools.len();
+    let are_all_pools_open = open_stores.len() == view.pools.len();
     let entries = fs::read_dir(directory(pools)).into_iter().flatten().flatten();
     let standby_members: Vec<NodeId> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     for standby_member in standby_members {
@@ -339,13 +342,13 @@ pub async fn sweep_base_snapshots(ctx: &Context) {
             let is_kept = view.volume_owner(volume) == Some(ctx.local_member)
                 && view.is_assigned_volume_standby(standby_member, volume)
                 && may_return(&view, standby_member, ctx.clock.now());
-            // Do not wait for the lock: another member's first copy can hold it for days, and a guest must be able to
-            // start.
+            // Do not wait for the lock: an initial copy to another member can hold it for days, and the wait must not
+            // keep a guest from starting.
             if !is_kept
                 && let Some(_lock) = pools.volume_lock(volume).try_lock_for_snapshot()
                 && !is_being_sent(pools, state)
             {
-                records.remove_leftover(volume, state, &open_stores, are_all_pools).await;
+                records.remove_leftover(volume, state, &open_stores, are_all_pools_open).await;
             }
         }
     }
@@ -391,11 +394,14 @@ mod tests {
     fn a_member_that_is_away_for_long_is_not_waited_for() {
         let mut state = ClusterState::default();
         let since = Timestamp(7);
-        let waits = |state: &ClusterState, secs| may_return(state, NodeId(2), since.plus_secs(secs));
-        assert!(!waits(&state, 0), "it was removed");
+        let may_return_after = |state: &ClusterState, secs| may_return(state, NodeId(2), since.plus_secs(secs));
+        assert!(!may_return_after(&state, 0), "it was removed");
         for (health, after_a_day) in [(Health::Online, true), (Health::Offline { since }, false)] {
             state.members.insert(NodeId(2), Member { health, ..testing::member(NodeId(2), "node2") });
-            assert_eq!((waits(&state, MAX_OFFLINE_SECS - 1), waits(&state, MAX_OFFLINE_SECS)), (true, after_a_day));
+            assert_eq!(
+                (may_return_after(&state, MAX_OFFLINE_SECS - 1), may_return_after(&state, MAX_OFFLINE_SECS)),
+                (true, after_a_day)
+            );
         }
     }
 
@@ -419,12 +425,12 @@ mod tests {
         let volume = VolumeId(Uuid::from_u128(9));
         store.volumes.ensure(&NewVolume::custom(volume, Epoch(1), Content::Files, None), Origin::Empty).await.unwrap();
         let [a, b, c, d, e, f] = [1, 2, 3, 4, 5, 6].map(|id| SnapshotId(Uuid::from_u128(id)));
-        for (has, replaces, describes, next, kept) in [
+        for (receiver_state, replaced_state, can_describe_content, next, kept) in [
             (None, None, false, a, vec![a]),
             (Some(a), None, true, b, vec![a, b]),
             // The transfer of `b` has failed.
             (Some(a), None, true, c, vec![a, c]),
-            // That of `c` resumes after a disconnect.
+            // The transfer of `c` resumes after a disconnect.
             (None, None, true, c, vec![a, c]),
             (Some(c), None, true, d, vec![c, d]),
             // Everything is sent again, twice.
@@ -438,18 +444,18 @@ mod tests {
                 destination_volume: VolumeId(Uuid::from_u128(8)),
                 content_snapshot: None,
                 snapshots: vec![(next, next)],
-                receiver_states: has.map(Into::into).into_iter().collect(),
-                replaced_states: replaces.map(Into::into).into_iter().collect(),
-                can_describe_content: describes,
+                receiver_states: receiver_state.map(Into::into).into_iter().collect(),
+                replaced_states: replaced_state.map(Into::into).into_iter().collect(),
+                can_describe_content,
                 native_formats: Vec::new(),
                 last_state_snapshot: SnapshotId(Uuid::nil()),
                 rate_limit: None,
             };
             take_next_base(&states, &store, &request).await.unwrap();
             let found: BTreeSet<SnapshotId> = store.snapshots.list(volume).await.unwrap().into_iter().collect();
-            let noted: BTreeSet<SnapshotId> =
+            let recorded: BTreeSet<SnapshotId> =
                 list_recorded(&states).await.unwrap().into_iter().map(|(_, id)| id).collect();
-            assert_eq!((found, noted), (kept.iter().copied().collect(), kept.iter().copied().collect()), "{next}");
+            assert_eq!((found, recorded), (kept.iter().copied().collect(), kept.iter().copied().collect()), "{next}");
         }
     }
 }

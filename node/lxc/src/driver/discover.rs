@@ -1,5 +1,7 @@
 //! Finds the processes of a container, which are its init and its monitor (the LXC process that supervises it). They
-//! are read from the instance's record, and checked against the processes of the host.
+//! are read from the instance's record of starts, a file on this host, and checked against the processes of the host.
+//!
+//! When a guest reboots from inside, its monitor exits and a script (the reboot script) runs `lxc-start` again.
 
 use std::time::{Duration, Instant};
 
@@ -11,15 +13,15 @@ use crate::process::{Process, find_lxc_processes, init_of};
 use crate::record::{Run, Stamp, Started};
 use crate::watch::WatchTarget;
 
-/// How long a monitor may have no init. That happens while the guest ends, or while it reboots if an earlier release
-/// started it.
+/// How long a monitor may be without an init process. A monitor has no init while its guest shuts down. If an earlier
+/// release of Basalt started the guest, the monitor also has no init while the guest reboots.
 const NO_INIT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Number of consecutive scans for the processes of a start. During `execve`, a process briefly has no command line,
-/// and for longer on a busy host.
+/// Number of consecutive scans that must find nothing before no start is assumed to be in progress. A scan identifies
+/// processes by their command line, which is empty during `execve`: briefly, or for longer on a busy host.
 const SCAN_ATTEMPTS: u32 = 10;
-/// How long a start that this driver did not begin may take to end.
+/// How long to wait for the result of a start that this driver did not initiate.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The last start of an instance, and its live processes.
@@ -39,8 +41,9 @@ impl GuestProcesses {
 }
 
 impl LxcDriver {
-    /// Finds the processes, and adopts those that this driver did not know. Without `wait_for_transition`, a guest that
-    /// is starting, rebooting or ending is reported as it is.
+    /// Finds the processes of a guest, and adopts (records and watches) those that this driver did not know. With
+    /// `wait_for_transition`, first waits for a guest that is starting, rebooting or shutting down. Otherwise, returns
+    /// the processes that the guest has at this moment.
     pub(super) async fn discover(&self, stamp: &Stamp, wait_for_transition: bool) -> Result<GuestProcesses, Error> {
         let processes = self.discover_once(stamp, wait_for_transition).await?;
         // The guest may have begun to reboot after its record was read.
@@ -95,7 +98,8 @@ impl LxcDriver {
         Ok(GuestProcesses { last_start: Some(last_start), monitor, init })
     }
 
-    /// Finds out how a reboot from inside the guest, or a start interrupted by a crash, ended, and records the result.
+    /// Determines and records the result of a start that has none recorded: a reboot from inside the guest, or a start
+    /// that a crash has interrupted.
     async fn resolve_start(&self, stamp: &Stamp, run: Option<Run>) -> Result<Run, Error> {
         let id = stamp.id;
         let run = run.unwrap_or_default();
@@ -104,8 +108,9 @@ impl LxcDriver {
         if let Some(monitor) = live_monitor {
             let is_recorded =
                 resolved_run.last_start.as_ref().is_some_and(|last_start| last_start.monitor == Some(monitor));
-            // The init of a failed start outlives `lxc-start` for a moment. Its monitor then runs hooks, and unloads its
-            // AppArmor profile.
+            // A live monitor does not prove that the start succeeded. After a failed start, the init outlives
+            // `lxc-start` for a moment, and the monitor then still runs hooks and unloads the AppArmor profile. So if
+            // LXC has logged a failure, wait for the monitor to exit.
             let exits_within =
                 async |limit| monitor.wait_for_exit_within(limit).await.map_err(step_error(id, "wait for the monitor"));
             let has_failed = self.logged_failure(id).is_some()
@@ -123,21 +128,22 @@ impl LxcDriver {
         Ok(resolved_run)
     }
 
-    /// Waits until no start is in progress, and returns the monitor that is left. The starter is `lxc-start` in the
-    /// foreground, or the script that is about to become it.
+    /// Waits until no start is in progress, and returns the monitor that is left. During a start there is a starter
+    /// process: `lxc-start` in the foreground, or the script that is about to execute `lxc-start`.
     async fn wait_for_starts(&self, id: InstanceId) -> std::io::Result<Option<Process>> {
         let deadline = Instant::now() + START_TIMEOUT;
         let mut empty_scans = 0;
         loop {
             let lxc_processes = find_lxc_processes(&self.lxc_path, &id.to_string())?;
-            // A monitor without an init may be the old one, which exits while the reboot script begins.
+            // A monitor without an init may be the monitor from before a reboot, which exits while the reboot script
+            // begins.
             let has_started = lxc_processes.monitor.and_then(init_of).is_some();
             if lxc_processes.starter.is_none() && !has_started && empty_scans + 1 < SCAN_ATTEMPTS {
                 empty_scans += 1;
                 tokio::time::sleep(START_POLL_INTERVAL).await;
                 continue;
             }
-            // A monitor looks like the `lxc-start` that it came from until it changes its command line.
+            // A monitor is forked from `lxc-start`, so it is taken for a starter until it changes its command line.
             let Some(starter) = lxc_processes.starter else { return Ok(lxc_processes.monitor) };
             if Instant::now() > deadline {
                 return Ok(lxc_processes.monitor.or(Some(starter).filter(|process| init_of(*process).is_some())));

@@ -17,13 +17,14 @@ pub(super) fn counters() -> Counters {
     let [read_bytes, written_bytes] = disk_bytes(&read_text("/proc/diskstats"), |name| is_hardware("/sys/block", name));
     let net_dev = read_text("/proc/net/dev");
     let [received_bytes, sent_bytes] = match interface_bytes(&net_dev, |name| is_hardware("/sys/class/net", name)) {
-        // A member in a container has no hardware of its own: the interface of its default route counts.
+        // A member in a container has no hardware of its own, so count the interface of its default route. In
+        // /proc/net/route, that is the line with the destination `00000000`.
         [0, 0] => {
             let routes = read_text("/proc/net/route");
             let default_route = routes.lines().find_map(|line| {
                 line.split_once('\t').filter(|(_, route_fields)| route_fields.starts_with("00000000"))
             });
-            interface_bytes(&net_dev, |name| default_route.is_some_and(|(uplink, _)| uplink == name))
+            interface_bytes(&net_dev, |name| default_route.is_some_and(|(interface, _)| interface == name))
         }
         bytes => bytes,
     };
@@ -43,7 +44,9 @@ fn parse_field(fields: &[&str], index: usize) -> u64 {
 /// Returns the nanoseconds spent in user, nice, system, irq and softirq. Guest time is included in the first two.
 fn busy_nanos(stat: &str) -> u64 {
     let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
-    [1, 2, 3, 6, 7].iter().map(|index| parse_field(&fields, *index)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
+    let [user, nice, system, irq, softirq] = [1, 2, 3, 6, 7];
+    let busy_columns = [user, nice, system, irq, softirq];
+    busy_columns.iter().map(|index| parse_field(&fields, *index)).sum::<u64>().saturating_mul(NANOS_PER_TICK)
 }
 
 /// Sums two `columns` over the lines whose value in `name_column` satisfies `is_selected`.
@@ -60,12 +63,17 @@ fn sum_columns(text: &str, name_column: usize, columns: [usize; 2], is_selected:
 
 /// Returns the bytes read and written by the selected disks, from the text of /proc/diskstats.
 fn disk_bytes(diskstats: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum_columns(diskstats, 2, [5, 9], is_selected).map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
+    let name_column = 2;
+    let read_and_written_columns = [5, 9];
+    sum_columns(diskstats, name_column, read_and_written_columns, is_selected)
+        .map(|sectors| sectors.saturating_mul(SECTOR_SIZE))
 }
 
 /// Returns the bytes received and sent by the selected interfaces, from the text of /proc/net/dev.
 fn interface_bytes(net_dev: &str, is_selected: impl Fn(&str) -> bool) -> [u64; 2] {
-    sum_columns(net_dev, 0, [1, 9], is_selected)
+    let name_column = 0;
+    let received_and_sent_columns = [1, 9];
+    sum_columns(net_dev, name_column, received_and_sent_columns, is_selected)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Plans the recovery of storage volumes, and of instances with their root volumes.
 //!
 //! A `ChosenCopy` is the volume as it was found in a member's pool (`volume`), with the recovery record that is stored
-//! in it (`record`). `record.subject` is the instance or storage volume that the record describes.
+//! in it (`record`). `record.subject` is the instance or storage volume that the record describes. `node` is the
+//! member on which the volume was found.
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
@@ -49,7 +50,8 @@ impl Planner {
     pub(super) fn plan_instance(&mut self, copy: ChosenCopy<'_>, instance: &Instance, snapshots: &[Snapshot]) {
         let description = describe_subject(&copy.record.subject);
         let root_volume = copy.volume;
-        // `running_start_number` is set if the guest still runs, and holds the number of its start.
+        // `running_start_number` is set if the guest still runs, and holds its start number. `starts_guests` is the
+        // option to restart the guests that were running when the cluster was lost.
         let should_run = root_volume.running_start_number.is_some()
             || self.starts_guests && instance.desired_run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
@@ -59,13 +61,14 @@ impl Planner {
             valid_target => valid_target.clone(),
         };
         let config = self.without_invalid_keys(&description, keys::instance::TABLE, &instance.spec.config);
+        // `Origin::External` means that the content of the root volume does not come from an image or a copy.
         let mut spec = Spec { origin: Origin::External, config, ..instance.spec.clone() };
         self.pin_root_device(copy, &instance.project, &mut spec);
         let recovered_instance = Instance {
             spec,
             placement_target: target,
-            // Use a running guest's own start count: the record may be older, and a different count would restart the
-            // guest.
+            // Use a running guest's own start number: the record may be older, and a different number would restart
+            // the guest.
             desired_run: Run {
                 intent,
                 start_number: root_volume.running_start_number.unwrap_or(instance.desired_run.start_number),
@@ -84,7 +87,8 @@ impl Planner {
         }
         // This step waits until the owner has reported on the instance.
         self.plan.steps.push(Step::WaitForInstance(instance.id));
-        // The remaining snapshots are proposed one by one. The owner finds that they already exist.
+        // The remaining snapshots are proposed one by one, like new snapshots. The owner finds that they already exist
+        // on its disk, so it does not take them again.
         let remaining_snapshots = remaining_snapshots.into_iter().map(|s| SnapshotCommand::Create {
             instance: instance.id,
             id: s.id,

@@ -1,4 +1,7 @@
 //! Identities: certificates, users of an identity provider, local users and API tokens.
+//!
+//! A certificate is *pending* if a trust token has been issued for it, but no client has used that token to add its
+//! certificate yet. `ClusterFacts` gives access to the trusted certificates and the trust tokens.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{Access, AuthGroupName, ClusterFacts};
 
-/// Maximum number of stored OIDC users that are in no group. Anybody with an account at the provider can add one.
+/// Maximum number of stored OIDC users that are in no group. The limit is needed because anybody with an account at
+/// the provider gets a record by logging in.
 pub const MAX_OIDC_USERS_WITHOUT_GROUPS: usize = 1000;
 /// Maximum length of a chain of tokens in which each was created by the previous one.
 const MAX_TOKEN_CHAIN: usize = 4;
@@ -110,7 +114,7 @@ impl Credential {
 pub struct Oidc {
     pub issuer: String,
     pub subject: String,
-    /// Groups that the provider named when the user was last seen.
+    /// Groups that the provider named when the user last authenticated.
     pub provider_groups: BTreeSet<String>,
 }
 
@@ -135,7 +139,8 @@ pub struct Bearer {
     pub expires_at: Timestamp,
     /// Source addresses that may use the token; empty for all.
     pub subnets: Vec<IpNet>,
-    /// Identity that created the token, and whose current rights limit it; `None` for the unix socket.
+    /// Identity that created the token, and whose current rights limit the token's rights. `None` if the token was
+    /// created through the unix socket.
     #[serde(rename = "maker")]
     pub creator: Option<IdentityId>,
 }
@@ -241,7 +246,7 @@ impl Access {
         }
     }
 
-    /// Passes the groups and tokens of a certificate, or of a pending one, to the certificate that replaces it.
+    /// Transfers the groups and API tokens of a certificate, which may be pending, to the certificate that replaces it.
     pub fn replace_certificate(&mut self, old_id: impl ToString, new_id: &Fingerprint) {
         let old_id = IdentityId::new(Method::Tls, old_id);
         let new_id = IdentityId::new(Method::Tls, new_id);

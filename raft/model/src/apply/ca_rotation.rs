@@ -28,7 +28,8 @@ pub(super) fn record_progress(state: &mut ClusterState, id: NodeId, progress: &P
     if !rotation.member_progress.get(&id).is_some_and(is_further_along) {
         rotation.member_progress.insert(id, progress.clone());
     }
-    // At `Retired`, the last stage, a member trusts only the new CA.
+    // `common_stage` is the stage that all members have reached. At `Retired`, the last stage, a member trusts only the
+    // new CA.
     if rotation.common_stage(state.members.keys()) == Some(Stage::Retired) {
         finish(state);
     }

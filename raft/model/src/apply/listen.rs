@@ -48,7 +48,8 @@ pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &F
     let old_forward = network.forwards.get(&forward.listen_address);
     let generation =
         next_generation("network forward", forward.listen_address, old_forward.map(|f| f.generation), expect)?;
-    // A forward that an earlier release stored with a port to its default target may keep that port.
+    // The default target address of a forward gets the traffic of all ports that are not listed, so a listed port must
+    // not have that target address. Earlier releases accepted such a port, and a forward that has one may keep it.
     if state.feature_level >= LEVEL_9
         && let Some(port_index) = forward.port_to_default_target()
         && old_forward.is_none_or(|old_forward| old_forward.port_to_default_target().is_none())
@@ -101,8 +102,8 @@ pub(super) fn put_peer(state: &mut ClusterState, id: &NetworkKey, peer: &Peer, e
 pub(super) fn remove_peer(state: &mut ClusterState, id: &NetworkKey, peer: &PeerName) -> Outcome {
     let mut network = find_logical_network(state, id)?;
     remove_entry("network peer", &mut network.peers, peer)?;
-    if let Some(user) = state.acl_urls_naming_peer(id, Some(peer)).first() {
-        return Err(Rejected::Busy(format!("network peer {peer} is used by {user}")));
+    if let Some(acl_url) = state.acl_urls_naming_peer(id, Some(peer)).first() {
+        return Err(Rejected::Busy(format!("network peer {peer} is used by {acl_url}")));
     }
     state.networks.insert(id.clone(), network);
     Ok(())
@@ -124,7 +125,7 @@ mod tests {
         let bridge = Network { config: map(&[("ipv4.address", "10.1.0.1/24")]), ..bridge };
         let id = bridge.id();
         state.networks.insert(id.clone(), bridge);
-        let to = |target: &str| Forward {
+        let forward_with_port_to = |target: &str| Forward {
             listen_address: "192.0.2.1".parse().unwrap(),
             description: String::new(),
             config: map(&[("target_address", "10.1.0.5")]),
@@ -137,8 +138,8 @@ mod tests {
             }],
             generation: Generation(1),
         };
-        let default = to("10.1.0.5");
-        let other = to("10.1.0.6");
+        let default = forward_with_port_to("10.1.0.5");
+        let other = forward_with_port_to("10.1.0.6");
         let present = Expect::Present(None);
 
         state.feature_level = LEVEL_9;
@@ -147,7 +148,8 @@ mod tests {
         put_forward(&mut state, &id, &other, Expect::Absent).unwrap();
         assert!(put_forward(&mut state, &id, &default, present).is_err());
 
-        // Members of an earlier release accept it. What they have stored can still be edited.
+        // At an earlier feature level, a port to the default target is accepted. Such a forward can still be edited
+        // after the level was raised.
         state.feature_level = 2;
         put_forward(&mut state, &id, &default, present).unwrap();
         state.feature_level = LEVEL_9;

@@ -1,5 +1,9 @@
 //! Snapshots and backups of an instance that include its storage volumes. A snapshot group links the snapshot of the
 //! root volume with those of the storage volumes.
+//!
+//! A snapshot or backup has a `Stage`: `Pending` until the owner has taken it, then `Ready` or `Failed`, and `Deleting`
+//! until the owner has removed it. It is `Receiving` while it arrives with a copy of its volume, and `Obsolete` if it
+//! will be removed when a rebuild or refresh in progress succeeds.
 
 use super::Outcome;
 use crate::keys::volume::VOLATILE_RESTORES;
@@ -29,8 +33,9 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// Updates the snapshot stages of the storage volumes to match that of the root volume. This runs after every command,
-/// because moves, rebuilds, deletions and failovers all change that stage. Groups are few and short-lived.
+/// Updates the snapshot stages of the storage volumes to match the stage of the root volume's snapshot. This runs after
+/// every command, because moves, rebuilds, deletions and failovers all change that stage. The cost is low, because
+/// groups are few and short-lived.
 pub(super) fn propagate_stages(state: &mut ClusterState) {
     let groups = state.snapshot_groups.clone();
     for (key, volumes) in groups.iter() {
@@ -61,7 +66,8 @@ fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage>
     match root_stage {
         Some(Stage::Pending | Stage::Receiving | Stage::Obsolete) => None,
         Some(Stage::Ready) => (*volume_stage == Stage::Pending).then_some(Stage::Ready),
-        // The owner may still be taking the snapshot, and data on disk must always have a record.
+        // Do not delete a pending snapshot yet: the owner may still be taking it, and could leave data on disk that has
+        // no record.
         Some(Stage::Deleting) if *volume_stage == Stage::Pending => None,
         Some(Stage::Deleting | Stage::Failed { .. }) | None => {
             (*volume_stage != Stage::Deleting).then_some(Stage::Deleting)

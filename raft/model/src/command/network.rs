@@ -11,8 +11,9 @@ use crate::network::balance::{Balancer, Forward};
 use crate::network::peer::Peer;
 use crate::{Generation, InstanceId, NetworkKey, NetworkName, PeerName};
 
-/// `expected_generation` is the state that the object must be in for the command to apply. `listen_address` is the
-/// listen address that identifies a forward or a load balancer.
+/// A command is refused unless its precondition holds. `expected_generation`, if set, is the generation that the
+/// network must have. `expect` says whether the forward, load balancer or peer must be absent or present, and
+/// optionally at which generation. `listen_address` identifies a forward or a load balancer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NetworkCommand {
     Add(Network),
@@ -40,12 +41,12 @@ pub enum NetworkCommand {
         to: NetworkName,
     },
     Remove(NetworkKey),
-    /// Addresses that the network controller chose for interfaces. Entries that no longer fit are skipped; if none
-    /// fits, the command is refused.
+    /// Assigns the addresses that the network controller chose for interfaces. Entries that have become invalid since
+    /// are skipped; if all are invalid, the command is refused.
     Allocate {
         addresses: Vec<Allocation>,
     },
-    /// Addresses that the network controller chose for a router on its uplink.
+    /// Assigns the addresses on the uplink that the network controller chose for the router of a logical network.
     AllocateUplink {
         network: NetworkKey,
         ipv4: Option<Ipv4Addr>,

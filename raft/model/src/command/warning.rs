@@ -7,14 +7,15 @@ use crate::{Timestamp, WarningId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WarningCommand {
-    /// Records a problem. `id` is used only if there is no warning with this cause yet.
+    /// Records a problem. `cause` identifies the problem by its kind and the affected object. `id` is used only if
+    /// there is no warning about this problem yet.
     Raise {
         id: WarningId,
         cause: Cause,
         message: String,
         at: Timestamp,
     },
-    /// Resolves a warning whose cause is gone.
+    /// Resolves a warning whose problem is gone.
     Resolve {
         id: WarningId,
         at: Timestamp,

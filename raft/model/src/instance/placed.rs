@@ -15,7 +15,7 @@ pub enum Cause {
     Target,
     Move,
     Evacuation,
-    /// The restore of the member from which it was evacuated.
+    /// The instance moved back to the member from which it was evacuated, because that member was restored.
     Return,
     Rebalancing,
     Failover,
@@ -48,7 +48,9 @@ impl Placed {
             Some(Stage::Leaving { .. }) => Cause::Evacuation,
             Some(Stage::Returning) => Cause::Return,
             _ if matches!(current_move.plan.placement_target, Target::Member(_)) => Cause::Target,
-            // In a user's move, the leader chooses the destination later. Only a rebalancing move starts with one.
+            // If a user starts a move without naming a member, the leader chooses the destination and records an
+            // explanation. A move of a running guest (`live`) without an explanation therefore had its destination from
+            // the start, which leaves only rebalancing.
             _ if explanation.is_none() && current_move.live.is_some() => Cause::Rebalancing,
             _ => Cause::Move,
         };

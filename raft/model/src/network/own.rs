@@ -1,6 +1,7 @@
 //! Networks of projects. A project either has its own networks, access control lists and address sets, or uses those of
-//! the default project. The names that its instances, profiles and network objects refer to are resolved only in that
-//! one project. Uplinks always belong to the default project, because traffic of all projects leaves through them.
+//! the default project. The names that its instances, profiles and network objects refer to are resolved only in the
+//! project whose networks it uses, with no fallback to another. Uplinks always belong to the default project, because
+//! traffic of all projects leaves through them.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@ use super::check::{BOOL, TEXT, number};
 use super::{Family, Key, table};
 
 // Each entry: constant, name, value format, default and description. `live`: a change takes effect at once. A `Family`
-// is all keys that match a pattern.
+// is all keys that match a pattern. The first line has the table's name in the API, its title and its introduction.
 table! {
     "network_load_balancer", "Load balancers", "Set with `basalt network load-balancer set NETWORK ADDRESS`.";
 

@@ -4,8 +4,9 @@
 use super::{Config, Entry, InvalidKey, find, instance};
 use crate::kind::Kind;
 
-/// Checks that an instance of this type can have all keys in `config`, and returns those of the other type as errors.
-/// Keys that users cannot change are ignored, because clients send them back, even when copied from another instance.
+/// Checks that an instance of type `kind` (container or VM) can have all keys in `config`, and returns the keys of the
+/// other type as errors. Volatile keys that users cannot change are ignored: clients include them in their requests as
+/// they read them, even if they read them from another instance.
 pub fn check_kind(config: &Config, kind: Kind) -> Result<(), Vec<InvalidKey>> {
     let to_error = |(key, entry): (&String, &Entry)| match entry.only_instance_kind {
         Some(required_kind) if required_kind != kind => {

@@ -1,5 +1,8 @@
 //! Keys of devices of type `unix-char` and `unix-block`. Each entry has the constant, its type, the key, the accepted
 //! values, the default and the help. `live` means that a change affects a running guest at once.
+//!
+//! The table begins with its name in the API, its title and its introduction. The default of an `OptionalKey` is only a
+//! description for users. A `Family` is all keys that match a pattern, and `LINE` accepts one line of text.
 
 use super::check::{BOOL, LINE, MODE as PERMISSIONS, TEXT, number, one_of};
 use super::{Family, Key, OptionalKey, table};

@@ -1,4 +1,4 @@
-//! Lifecycle events of the instances that an evacuation or a restore moves, stops and starts.
+//! Lifecycle events of the instances that are moved, stopped and started when a member is evacuated or restored.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ fn instance_status(instance: &Instance) -> Option<InstanceStatus> {
 }
 
 /// Whether the instance has been moved from one member to another. A failover, which adds the old epoch to
-/// `abandoned_epochs`, is not a move: the leader reports it.
+/// `abandoned_epochs`, does not count as a move here, because the leader publishes the event for a failover.
 fn is_moved(instance: &Instance, old_status: InstanceStatus, new_status: InstanceStatus) -> bool {
     old_status.owner != new_status.owner && !instance.pending.abandoned_epochs.contains(&old_status.epoch)
 }
@@ -83,9 +83,9 @@ mod tests {
         let mut web = testing::instance("web");
         let status = |node, epoch| InstanceStatus { owner: NodeId(node), epoch: Epoch(epoch), may_run: true };
         let here = status(1, 1);
-        let again = status(1, 2);
+        let here_with_new_epoch = status(1, 2);
         let there = status(2, 3);
-        assert!(is_moved(&web, here, there) && !is_moved(&web, here, again));
+        assert!(is_moved(&web, here, there) && !is_moved(&web, here, here_with_new_epoch));
         web.pending.abandoned_epochs.insert(here.epoch);
         assert!(!is_moved(&web, here, there) && is_moved(&web, there, here));
     }

@@ -1,4 +1,4 @@
-//! The downtime budget of a migration, which covers the guest's shutdown, the final transfer and its start.
+//! The downtime budget of a migration, which covers the guest's shutdown, the final transfer and the guest's start.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use basalt_port::Downtime;
 
 use crate::error::Error;
 
-/// Returns the milliseconds left for the final transfer if the total downtime may be `max_downtime_ms`. If the shutdown and
-/// start times have not been measured yet, the whole budget is returned.
+/// Returns the milliseconds left for the final transfer if the total downtime may be `max_downtime_ms`. If the shutdown
+/// and start times have not been measured yet, the whole budget is returned. `None` means no limit.
 ///
 /// # Errors
 /// The shutdown and start alone exceed the budget.

@@ -1,4 +1,9 @@
-// Actions on the user's own account. Their commands prompt for the passwords and codes on the terminal.
+// Actions on the user's own account. Their equivalent `basalt` commands prompt for the passwords and codes on the
+// terminal.
+//
+// `incomplete` returns the reason why the form cannot be submitted yet, `blocked` the reason why the action cannot run,
+// and `done` the message after a success. `example` is the data for a test that compares the requests of the action and
+// of its command: `input` has the values of the form, and `typed` the answers to the command's prompts.
 import { KeyRound, ShieldOff } from "lucide-react";
 import { actionsOn, request } from "../define.ts";
 

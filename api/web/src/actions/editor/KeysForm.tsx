@@ -8,15 +8,16 @@ import { type Config, type Inherited, useKeys } from "./keys";
 export interface KeysFormProps {
   /** The name under which `/1.0/metadata/configuration` lists the valid keys. */
   entity: string | undefined;
-  /** A key that the user has cleared has an empty value. */
+  /** The configuration as edited so far. A key that the user has cleared has an empty value. */
   value: Config;
   onChange: (config: Config) => void;
   /** The configuration on the server. Keys that differ from it are marked as changed. */
   stored?: Config | undefined;
+  /** The values that apply unless the object sets its own, such as those from profiles. */
   inherited?: Inherited | undefined;
   /** For an instance, its type. Keys that apply only to the other type are hidden. */
   instanceType?: string | undefined;
-  /** Shown at the key that the error message names, if `fieldOf` finds one. */
+  /** An error to show. It appears beside the key that its message names, and is not shown if it names no key. */
   error?: unknown;
   disabled?: boolean;
 }
@@ -47,9 +48,11 @@ export function KeysForm({
   const usedNames = Object.keys({ ...inherited, ...stored, ...value });
   const [startsEmpty] = useState(usedNames.every((name) => SERVER_MANAGED_KEYS.test(name)));
   if (loading) return <Skeleton />;
+  // A key's `condition` is the only instance type that it applies to, written with a space: "virtual machine".
   const applicableKeys = keys.filter(
     ({ condition }) => !instanceType || !condition || condition === instanceType.replace("-", " "),
   );
+  // A name that ends in `*`, such as `user.*`, is a pattern and not a key.
   const names = [
     ...new Set([...applicableKeys.map((key) => key.name).filter((name) => !name.endsWith("*")), ...usedNames]),
   ].sort(compareText);

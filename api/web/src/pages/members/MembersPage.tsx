@@ -1,4 +1,7 @@
 // The Members page, with tabs for the cluster's members and member groups.
+//
+// An action's `target` is the object that it acts on, and is empty for actions on the whole cluster. A table with
+// `fill` takes the remaining height of the page, and a column's `grow` is its weight when spare width is distributed.
 import { ActionButton, ActionMenu } from "../../actions";
 import { addMember, createMemberGroup, deleteMemberGroup } from "../../actions/catalog/member";
 import { useList } from "../../api";

@@ -1,4 +1,5 @@
-// Registers the routes, navigation entry and command palette entries of the storage pages.
+// Registers the routes, navigation entry and command palette entries of the storage pages. `need` is the permission
+// without which an entry or page is hidden, and `manual` is the page of the manual that describes it.
 import { HardDrive } from "lucide-react";
 import type { Area } from "../../shell";
 

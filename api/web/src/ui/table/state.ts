@@ -2,6 +2,8 @@
 import { type PointerEvent, useEffect, useMemo, useRef, useState } from "react";
 import { history, useSearchParam } from "../location";
 
+const URL_UPDATE_DELAY_MS = 200;
+
 /**
  * Like `useSearchParam`, but the URL is updated after a short delay, because browsers limit how often it may change.
  */
@@ -15,7 +17,7 @@ export function useFilter(name: string): [string, (value: string) => void] {
     const page = history.location.pathname;
     setTypedValue(value);
     clearTimeout(timer.current);
-    timer.current = window.setTimeout(() => page === history.location.pathname && setUrlValue(value), 200);
+    timer.current = window.setTimeout(() => page === history.location.pathname && setUrlValue(value), URL_UPDATE_DELAY_MS);
   };
   return [typedValue ?? urlValue, change];
 }
@@ -25,16 +27,17 @@ const POINTER_REST_MS = 1500;
 
 /**
  * Keeps rows from moving under the mouse, so that a click hits the intended row. While the mouse is over the rows, they
- * keep their order, and new rows are appended. Removed rows stay, listed in `removedRows`, until the mouse rests. A
- * change of `filterAndOrder` comes from the user, and takes effect at once.
+ * keep their order, and new rows are appended. Removed rows stay, listed in `removedRows`, until the mouse rests.
+ * `filterAndOrder` is a text that identifies the filter and the sort order. Only the user changes these, so the rows
+ * are rearranged at once when the text changes.
  */
 export function useSteadyRows<T>(rows: readonly T[], keyOf: (row: T) => string, filterAndOrder: string) {
   const [pointer, setPointer] = useState<"outside" | "moving" | "resting">("outside");
   const timer = useRef(0);
-  const previous = useRef({ rows, view: filterAndOrder });
+  const previous = useRef({ rows, filterAndOrder });
   const steadyState = useMemo(() => {
     const removedRows = new Set<T>();
-    if (pointer === "outside" || previous.current.view !== filterAndOrder) return { rows, removedRows };
+    if (pointer === "outside" || previous.current.filterAndOrder !== filterAndOrder) return { rows, removedRows };
     const currentRows = new Map(rows.map((row) => [keyOf(row), row]));
     const keptRows = previous.current.rows.flatMap((oldRow) => {
       const row = currentRows.get(keyOf(oldRow));
@@ -46,11 +49,12 @@ export function useSteadyRows<T>(rows: readonly T[], keyOf: (row: T) => string, 
     return { rows: [...keptRows, ...currentRows.values()], removedRows };
   }, [rows, keyOf, filterAndOrder, pointer]);
   useEffect(() => {
-    previous.current = { rows: steadyState.rows, view: filterAndOrder };
+    previous.current = { rows: steadyState.rows, filterAndOrder };
   });
   const onPointerMove = (event: PointerEvent) => {
     if (event.pointerType !== "mouse") return;
-    // React treats a row's menu as part of the table, but sends no leave event when the menu closes.
+    // A row's menu is outside the table in the DOM, but React sends its events to the table, and sends no leave event
+    // when the menu closes. So a movement over the menu counts as leaving the table.
     if (!(event.target instanceof Node && event.currentTarget.contains(event.target))) return onPointerLeave();
     setPointer("moving");
     clearTimeout(timer.current);

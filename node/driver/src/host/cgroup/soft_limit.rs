@@ -13,11 +13,11 @@ const FILE: &str = "memory.soft_limit_in_bytes";
 const PROBE_LIMIT: &str = "1073741824";
 
 impl Layout {
-    /// Whether `limits.memory.enforce=soft` has no effect on this host. This can only be probed, with a separate empty
-    /// cgroup.
+    /// Whether `limits.memory.enforce=soft` has no effect on this host. The only way to find out is to set a soft limit
+    /// and read it back, which this function does in a temporary empty cgroup.
     pub fn discards_soft_limits(&self) -> io::Result<bool> {
         let Some(mount) = self.v1_hierarchies.get("memory") else { return Ok(false) };
-        // Several nodes may run on one host.
+        // The name is random, because several members may run this probe on one host at the same time.
         let probe_cgroup = mount.join(format!("soft-limit-{}", uuid::Uuid::new_v4()));
         fs::create_dir(&probe_cgroup)?;
         let discards = discards(&probe_cgroup.join(FILE));

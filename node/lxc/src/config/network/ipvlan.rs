@@ -10,14 +10,15 @@ pub(super) fn settings(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Vec<(String, St
     let mode = if ipvlan.is_routed { "l3s" } else { "l2" };
     let mut lines = vec![("ipvlan.mode".to_owned(), mode.to_owned()), ("link".into(), ipvlan.host_interface.clone())];
     for ip in addresses {
-        let (family, prefix_length, subnet_prefix_length, gateway) = match ip {
+        let (family, host_prefix_length, subnet_prefix_length, gateway) = match ip {
             IpAddr::V4(_) => (4, 32, 24, ipvlan.ipv4_gateway),
             IpAddr::V6(_) => (6, 128, 64, ipvlan.ipv6_gateway),
         };
-        let prefix_length = if ipvlan.is_routed { prefix_length } else { subnet_prefix_length };
+        let prefix_length = if ipvlan.is_routed { host_prefix_length } else { subnet_prefix_length };
         lines.push((format!("ipv{family}.address"), format!("{ip}/{prefix_length}")));
         match gateway {
             Gateway::None => {}
+            // The host routes the packets. With the value `dev`, LXC adds a default route without a next hop.
             Gateway::Member => lines.push((format!("ipv{family}.gateway"), "dev".into())),
             Gateway::Address(ip) => lines.push((format!("ipv{family}.gateway"), ip.to_string())),
         }
@@ -40,7 +41,7 @@ pub(super) fn cleanup_command(ipvlan: &Ipvlan, addresses: &[IpAddr]) -> Option<S
         format!("/sbin/ip -{family} route del {ip} dev lo; /sbin/ip -{family} neigh del proxy {ip} dev {link}; ")
     };
     let commands: String = addresses.iter().map(commands_for_address).collect();
-    // `#` hides the arguments that LXC appends.
+    // The `#` turns the arguments that LXC appends into a shell comment.
     (!commands.is_empty()).then(|| format!("/bin/sh -c '{commands}:' #"))
 }
 
@@ -75,8 +76,8 @@ mod tests {
         assert_eq!(lines(&routed, &["192.0.2.5", "2001:db8::5"]), all);
         assert_eq!(lines(&routed, &[]), all[..2]);
         let gateway = Gateway::Address("192.0.2.1".parse().unwrap());
-        let own = Ipvlan { is_routed: false, ipv4_gateway: gateway, ..routed };
+        let layer2 = Ipvlan { is_routed: false, ipv4_gateway: gateway, ..routed };
         let all = ["ipvlan.mode = l2", "link = up0", "ipv4.address = 192.0.2.5/24", "ipv4.gateway = 192.0.2.1"];
-        assert_eq!(lines(&own, &["192.0.2.5"]), all);
+        assert_eq!(lines(&layer2, &["192.0.2.5"]), all);
     }
 }

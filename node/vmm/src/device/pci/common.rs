@@ -1,4 +1,4 @@
-//! The registers that all virtio devices have (VIRTIO 1.2, section 4.1.4.3).
+//! The registers that all virtio devices have (VIRTIO 1.2, section 4.1.4.3). The driver is the guest's virtio driver.
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -9,10 +9,22 @@ use crate::memory::Memory;
 
 /// The feature bit `VIRTIO_F_EVENT_IDX`.
 pub(super) const EVENT_INDEX: u64 = 1 << 29;
+// Bits of the device status register.
 const DRIVER_OK: u8 = 4;
 const FEATURES_OK: u8 = 8;
 /// The MSI-X vector that disables an interrupt.
 const NO_VECTOR: u16 = 0xffff;
+
+// Offsets of the writable registers in `virtio_pci_common_cfg`.
+const DEVICE_FEATURE_SELECT_OFFSET: u64 = 0x00;
+const DRIVER_FEATURE_SELECT_OFFSET: u64 = 0x08;
+const DRIVER_FEATURE_OFFSET: u64 = 0x0c;
+const CONFIG_VECTOR_OFFSET: u64 = 0x10;
+const STATUS_OFFSET: u64 = 0x14;
+const QUEUE_SELECT_OFFSET: u64 = 0x16;
+const QUEUE_SIZE_OFFSET: u64 = 0x18;
+const QUEUE_VECTOR_OFFSET: u64 = 0x1a;
+const QUEUE_ENABLE_OFFSET: u64 = 0x1c;
 /// Offset of the addresses of the selected queue.
 const QUEUE_ADDRESSES_OFFSET: u64 = 0x20;
 
@@ -55,7 +67,7 @@ impl CommonConfig {
         CommonConfig { config_vector: NO_VECTOR, queues: vec![queue; kind.queue_count], ..CommonConfig::default() }
     }
 
-    /// The features that the driver uses, once it is ready.
+    /// Returns the features that the driver uses; `None` until the driver has finished initializing the device.
     pub(super) fn accepted_features(&self) -> Option<u64> {
         (self.status & (DRIVER_OK | FEATURES_OK) == DRIVER_OK | FEATURES_OK).then_some(self.driver_features)
     }
@@ -72,7 +84,8 @@ impl CommonConfig {
         self.queues[index].vector
     }
 
-    /// Returns the vector that notifies the driver, if any.
+    /// Records a change of the device's configuration. Returns the MSI-X vector with which to notify the driver, or
+    /// `None` if the driver has not finished initializing the device.
     pub(super) fn bump_config_generation(&mut self) -> Option<u16> {
         self.generation = self.generation.wrapping_add(1);
         self.accepted_features().map(|_| self.config_vector)
@@ -91,11 +104,12 @@ impl CommonConfig {
         let queue = self.queues.get(usize::from(self.selected_queue)).cloned().unwrap_or_default();
         let status_and_generation = u16::from_le_bytes([self.status, self.generation]);
         let device_fields = [self.config_vector, self.queues.len() as u16, status_and_generation, self.selected_queue];
-        let shorts = device_fields.into_iter().chain([queue.size, queue.vector, queue.is_enabled.into(), 0]);
+        let queue_notify_offset = 0;
+        let queue_fields = [queue.size, queue.vector, queue.is_enabled.into(), queue_notify_offset];
         words
             .into_iter()
             .flat_map(u32::to_le_bytes)
-            .chain(shorts.flat_map(u16::to_le_bytes))
+            .chain(device_fields.into_iter().chain(queue_fields).flat_map(u16::to_le_bytes))
             .chain(queue.addresses)
             .collect()
     }
@@ -105,22 +119,24 @@ impl CommonConfig {
         let value = little_endian_number(data);
         let index = usize::from(self.selected_queue);
         match (offset, self.queues.get_mut(index)) {
-            (0x00, _) => self.feature_selectors[0] = value as u32,
-            (0x08, _) => self.feature_selectors[1] = value as u32,
-            (0x0c, _) if self.feature_selectors[1] < 2 && self.status & FEATURES_OK == 0 => {
+            (DEVICE_FEATURE_SELECT_OFFSET, _) => self.feature_selectors[0] = value as u32,
+            (DRIVER_FEATURE_SELECT_OFFSET, _) => self.feature_selectors[1] = value as u32,
+            (DRIVER_FEATURE_OFFSET, _) if self.feature_selectors[1] < 2 && self.status & FEATURES_OK == 0 => {
                 let shift = 32 * self.feature_selectors[1];
                 self.driver_features = self.driver_features & !(0xffff_ffff << shift) | (value & 0xffff_ffff) << shift;
             }
-            (0x10, _) => self.config_vector = value as u16,
-            (0x14, _) if value as u8 == 0 => return Some(WriteEffect::Reset),
+            (CONFIG_VECTOR_OFFSET, _) => self.config_vector = value as u16,
+            (STATUS_OFFSET, _) if value as u8 == 0 => return Some(WriteEffect::Reset),
             // The driver reads the status back to learn whether its features were accepted.
-            (0x14, _) if self.driver_features & !offered_features != 0 => self.status = value as u8 & !FEATURES_OK,
-            (0x14, _) => self.status = value as u8,
-            (0x16, _) => self.selected_queue = value as u16,
-            (0x1a, Some(queue)) => queue.vector = value as u16,
+            (STATUS_OFFSET, _) if self.driver_features & !offered_features != 0 => {
+                self.status = value as u8 & !FEATURES_OK
+            }
+            (STATUS_OFFSET, _) => self.status = value as u8,
+            (QUEUE_SELECT_OFFSET, _) => self.selected_queue = value as u16,
+            (QUEUE_VECTOR_OFFSET, Some(queue)) => queue.vector = value as u16,
             (_, Some(queue)) if queue.is_enabled => {}
-            (0x18, Some(queue)) => queue.size = value as u16,
-            (0x1c, Some(queue)) if value as u16 == 1 => {
+            (QUEUE_SIZE_OFFSET, Some(queue)) => queue.size = value as u16,
+            (QUEUE_ENABLE_OFFSET, Some(queue)) if value as u16 == 1 => {
                 queue.is_enabled = true;
                 return Some(WriteEffect::QueueEnabled(index));
             }
@@ -137,7 +153,8 @@ impl CommonConfig {
         None
     }
 
-    /// Makes a queue as the guest has set it up, at these positions of its available and its used ring.
+    /// Builds a queue from the settings that the driver has written. `next_avail` and `next_used` are the positions at
+    /// which the device continues in the available ring and the used ring.
     pub(super) fn build_queue(
         &self,
         index: usize,

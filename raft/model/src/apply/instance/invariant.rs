@@ -51,6 +51,7 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
         violations
             .push(format!("instance {name} is on its way from or to member {unknown_member}, which does not exist"));
     }
+    // `pending.highest_epoch` is the highest epoch that has ever been assigned to a move or rebuild of the instance.
     if current_move.target_epoch <= current_move.epoch || current_move.target_epoch > instance.pending.highest_epoch {
         violations.push(format!("instance {name} is on its way to an epoch that was not given out"));
     }
@@ -61,6 +62,7 @@ fn check_move(state: &ClusterState, instance: &Instance, current_move: &Move, vi
         Intent::Frozen => instance.spec.kind == Kind::VirtualMachine,
         Intent::Stopped | Intent::Deleted => false,
     };
+    // `live` is set for a live migration or a failover, and is `None` for the move of a stopped instance.
     if current_move.live.is_some() && !is_lost && !is_guest_active {
         violations.push(format!("instance {name} is moved while it runs, and is not to run"));
     }

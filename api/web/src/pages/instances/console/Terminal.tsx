@@ -11,7 +11,8 @@ import { Viewer } from "./Viewer";
 
 const SHELL_COMMAND = ["/bin/sh", "-c", "command -v bash >/dev/null && exec bash -l; exec sh -l"];
 /**
- * The number of the OSC escape sequence that creates a hyperlink. It is ignored, so that a guest cannot display links.
+ * The number of the OSC escape sequence that creates a hyperlink. The emulator ignores this sequence, so that a guest
+ * cannot display links.
  */
 const OSC_HYPERLINK = 8;
 
@@ -48,6 +49,7 @@ async function attach(
   isTextConsole: boolean,
   session: Session,
 ) {
+  // `force` takes over the text console from another client that is connected to it.
   const { signal, force } = session;
   if (isTextConsole) {
     // Replay the log before connecting the input. The emulator answers terminal queries in the log, and the guest would
@@ -65,12 +67,12 @@ async function attach(
     interactive: true,
     "wait-for-websocket": true,
   };
-  const { data, control, operation } = await openStreams(
+  const { data: dataSocketPath, control, operation } = await openStreams(
     isTextConsole
       ? request("post", "/1.0/instances/{name}/console", params, { ...size, type: "console", force })
       : request("post", "/1.0/instances/{name}/exec", params, { ...size, ...execOptions }),
   );
-  const socket = openSocket(data);
+  const socket = openSocket(dataSocketPath);
   const close = () => {
     socket.close();
     control.close();
@@ -124,6 +126,7 @@ export default function Terminal({ instance, view }: { instance: InstanceRow; vi
     shouldBlockFn: ({ action }) =>
       action !== "REPLACE" && !window.confirm("Leave the terminal? This ends its programs."),
   });
+  // The arguments of the `basalt` command that opens the same shell or console.
   const command = view === "console" ? ["console", name] : ["exec", name, "--", "sh", "-l"];
   return <Viewer {...{ instance, view, command, session }} ref={element} />;
 }

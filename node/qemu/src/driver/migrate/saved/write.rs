@@ -26,16 +26,17 @@ use crate::qmp::{MigrateSetParameters, Qmp, QmpError, QueryMigrate};
 #[derive(Debug)]
 pub(super) struct MemoryWriter {
     pub(super) id: InstanceId,
-    /// The runtime directory.
+    /// The VM's runtime directory, which contains the QMP socket.
     pub(super) directory: Directory,
     pub(super) process: Process,
 }
 
 impl MemoryWriter {
-    /// Writes the file, which begins with `header`. The VM is paused after that.
+    /// Writes `header` and then the VM's memory to a file in `state_directory`. On success, the VM is left paused.
     ///
     /// # Errors
-    /// After an error, the VM keeps running, perhaps without its vsock device. A partial file may remain.
+    /// After an error, the VM keeps running, perhaps without its vsock device, which may have been unplugged for the
+    /// save. A partial file may remain.
     pub(super) async fn write(
         &self,
         state_directory: PathBuf,
@@ -71,10 +72,11 @@ impl MemoryWriter {
     /// Tells QEMU to send the VM's state to `socket`. QEMU then holds the only descriptor of that socket, so the reader
     /// sees the end of the stream when QEMU has finished.
     async fn start_sending(&self, socket: File) -> Result<(), QmpError> {
+        let is_live_migration = false;
         send::start_outgoing_migration(
             &mut self.connect_qmp().await?,
             self.directory.path(),
-            false,
+            is_live_migration,
             UNTHROTTLED_DOWNTIME_MS,
             Endpoint::Socket(socket),
         )
