@@ -149,7 +149,7 @@ impl Directory {
     /// Records the result of a start, or the start that an inspection has found.
     pub fn write_run(&self, last_start: Option<Started>) -> io::Result<()> {
         block_in_place(|| {
-            // A start and an inspection of the same instance may both write this at once, so each uses a file of its own.
+            // A start and an inspection of the same instance may write at once, so each has its own temporary file.
             let temporary_path = self.file(&format!("run.{:?}.next", std::thread::current().id()));
             let path = self.file("run.json");
             ignore_missing(std::fs::remove_file(&temporary_path))?;
