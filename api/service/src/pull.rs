@@ -125,7 +125,7 @@ pub async fn pull(
 /// # Errors
 /// No member can provide the files, or the image cannot be added.
 pub async fn add_from_other_project(tasks: &TaskContext, image: &Image, options: &ImageOptions) -> Result<(), Error> {
-    // Get the files onto this member, and protect them from removal until the record is added.
+    // The files must be on this member, and must not be removed before the record is added.
     tasks.images.fetch_and_protect(image).await?;
     let facts = ImageFacts {
         fingerprint: image.fingerprint.clone(),

@@ -2,7 +2,7 @@
 //! to read and to change objects that belong to no project. Any authenticated identity satisfies `Need::Nothing`.
 //!
 //! `Access` says which callers reach a handler: `Admin` admits clients whose rights are not limited to projects,
-//! `Projects` admits all trusted clients, and `AdminOrToken` is `Admin` plus untrusted callers that have a token.
+//! `Projects` also admits restricted clients, and `AdminOrToken` is `Admin` plus untrusted callers that have a token.
 //! `serialized_on_leader` runs the requests on the leader, one at a time, under the lock with the given name.
 
 use basalt_service::certificate::{create, delete, get, list, update};

@@ -27,10 +27,10 @@ use crate::{snapshot, wait};
 /// A running guest is killed: its changes since the snapshot are discarded anyway.
 const FORCE_STOP: StopMode = StopMode { force: true, timeout_secs: None };
 
-/// Restores a snapshot. `snapshot_name` is its name, with or without the instance name in front.
+/// Restores a snapshot. `snapshot_name` is its name, with or without the instance name in front. With `stateful`, the
+/// VM also resumes from the memory that was saved with the snapshot.
 pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &str, stateful: bool) -> Outcome {
     let short_name = snapshot_name.strip_prefix(&format!("{}/", instance.name)).unwrap_or(snapshot_name);
-    // With `stateful`, the VM also resumes from the memory that was saved with the snapshot.
     let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
     delete::check_replaceable(call, instance)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;

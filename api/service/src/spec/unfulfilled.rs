@@ -71,8 +71,8 @@ pub fn check_failover(
     failover_fault(state, project, spec).map_or(Ok(()), |(field, why)| Err(Error::invalid(field, why)))
 }
 
-/// Turns failover off in the spec of a copied instance that has neither standby copies nor a shared pool. Returns a
-/// description of the dropped setting.
+/// Turns failover off in the spec of a copied instance that has neither standby copies nor a shared pool, and so no
+/// data to start from. Returns a description of the dropped setting.
 pub fn drop_unusable_failover(state: &ClusterState, project: &ProjectName, spec: &mut Spec) -> Option<String> {
     failover_fault(state, project, spec)?;
     spec.config.remove(REPLICATION_FAILOVER.name());

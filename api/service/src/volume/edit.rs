@@ -39,8 +39,8 @@ async fn update_volume(mut call: Call, params: &VolumeParams, body: Put, is_put:
         && body.restore.as_deref().is_none_or(str::is_empty)
     {
         let instance = find::instance_of_root(&call, params, kind)?;
-        // The command that changes a root volume carries no expected generation, so apply cannot detect concurrent
-        // changes. All requests are therefore forwarded to one member, the owner.
+        // The command that changes a root volume carries no expected generation, so the state machine cannot detect
+        // concurrent changes. All changes are therefore merged on one member: the owner, if it is online.
         if let Some((owner, _)) = instance.placement.owner().filter(|(owner, _)| call.view.is_online(*owner)) {
             call.forward_unless_local(owner)?;
         }
@@ -213,7 +213,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
 }
 
 /// Refuses to delete a detached volume that a running VM still writes to. Only the volume's owner can detect this, so
-/// the request is forwarded to it. Attached volumes need no check here, because apply refuses to delete them.
+/// the request is forwarded to it. Attached volumes need no check here: the state machine refuses to delete them.
 async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let has_vms =
         call.view.undeleted_instances_on(volume.owner).any(|guest| guest.spec.kind == instance::Kind::VirtualMachine);

@@ -1,5 +1,5 @@
 //! Requests about the snapshots of storage volumes. The snapshots of an instance's root volume can only be read here;
-//! they are changed through the instance. `wire` has the types of the API's requests and responses.
+//! they are changed through the instance.
 
 use basalt_model::command::VolumeCommand;
 use basalt_model::snapshot::{Snapshot, Stage, VolumeSpec};

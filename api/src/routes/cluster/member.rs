@@ -1,4 +1,4 @@
-//! Routes of the members of the cluster. `wire` has the types of the API's requests and responses.
+//! Routes of the members of the cluster.
 
 use basalt_service::cluster::member::{
     create_join_token, delete, get, get_state, list, patch, plan_state_change, put, rename, set_state,

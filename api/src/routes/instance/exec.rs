@@ -112,7 +112,7 @@ fn start_with_sockets(call: &HttpCall, instance: &Instance, body: &Exec, request
     let operation_spec = exec_operation(call, instance, Class::Websocket, body);
     let api = call.api.clone();
     let id = instance.id;
-    // `rights_lease` watches the caller's rights, and ends the program's streams when the caller loses them.
+    // The lease ends the program's streams when the caller loses its rights.
     let rights_lease = call.rights_lease();
     let descriptor_names: &[&str] = if body.interactive { &["0"] } else { &["0", "1", "2"] };
     let operation = call.start_operation(operation_spec, |handle| {

@@ -111,7 +111,7 @@ async fn update(call: &Call, zone: &Zone, current_record: &Record, record: Recor
     call.await_zone_changes(commit.version).await.add_warning(outcome::done())
 }
 
-/// Proposes to store the record. `expect` says whether the record must be new or must exist, and with which generation.
+/// `expect` says whether the record must be new or must exist, and with which generation.
 async fn propose_put(call: &Call, zone: &Zone, record: Record, expect: Expect) -> Result<Applied, Error> {
     let command = ZoneCommand::PutRecord { zone: zone.name.clone(), record: Box::new(record), expect };
     call.propose(Command::Zone(command)).await

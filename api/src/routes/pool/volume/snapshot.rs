@@ -1,5 +1,5 @@
 //! Routes of the snapshots of volumes. The `{kind}` in a path selects a custom volume, the root volume of an instance,
-//! or an unpacked image. `wire` has the types of the API's requests and responses.
+//! or an unpacked image.
 
 use basalt_model::Timestamp;
 use basalt_service::filter::Filter;

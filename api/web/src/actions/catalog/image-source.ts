@@ -19,7 +19,6 @@ export function imageField(project: string, type: string): Field<"image"> {
     name: "image",
     label: "Image",
     required: true,
-    // The options are only suggestions.
     free: true,
     placeholder: "images:debian/12",
     help: "An alias or fingerprint of this project, or images:NAME, which the member downloads from the public server.",

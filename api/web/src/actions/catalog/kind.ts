@@ -7,7 +7,6 @@ import { Pencil, Plus, Trash2 } from "lucide-react";
 import { urlOf } from "../../api/request.ts";
 import { type Action, actionsOn, type Field, flag, keyValueArgs, type Need, withoutEmptyValues } from "../define.ts";
 
-/** Configuration keys with their values. */
 type Keys = Record<string, string>;
 
 /** The scope of an object: its project and, for nested objects, the name of its parent, such as a forward's network. */

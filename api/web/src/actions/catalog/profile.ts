@@ -9,7 +9,6 @@ export const profiles = defineKind({
   noun: ["profile"],
   path: "/1.0/profiles",
   need: "edit",
-  // Profiles can be renamed.
   renames: true,
   // The console paths of a profile's page, and of the list of profiles.
   page: ({ name, project }) => href(["profiles", name], { project }),
