@@ -9,9 +9,9 @@
 //! holds a `Replica`.
 //!
 //! **Invariants.** `recover_majority` and `restore` refuse to act while a majority of the voters still responds. A
-//! restored state has no instances and no volumes, because the contents of the pools are newer than any backup. They
-//! are safe until `crate::recover` finds them again, because an agent never touches volumes that its cluster does not
-//! know.
+//! restored state has no instances and no volumes, because the contents of the pools are newer than any backup. The
+//! volumes in the pools are safe until `crate::recover` finds them again, because an agent never touches volumes that
+//! its cluster does not know.
 //!
 //! **Failure.** Each of the three operations can be repeated after a crash.
 

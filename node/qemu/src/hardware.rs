@@ -111,7 +111,7 @@ pub(crate) fn claiming_vm_for<'a>(guest: &GuestSpec, devices: impl IntoIterator<
 /// The guest's memory at its start, in bytes.
 pub(crate) fn boot_memory_bytes(guest: &GuestSpec) -> u64 {
     let has_huge_pages = guest.vm().is_ok_and(|vm| vm.huge_pages);
-    // Round down to whole huge pages of 2 MiB, or else to whole MiB.
+    // QEMU needs whole pages, so round down to huge pages of 2 MiB, or else to whole MiB.
     let page_bytes: u64 = if has_huge_pages { 2 << 20 } else { 1 << 20 };
     guest.limits.memory_bytes.unwrap_or(DEFAULT_VM_MEMORY) & !(page_bytes - 1)
 }

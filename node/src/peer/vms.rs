@@ -78,7 +78,6 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
             vm::accept_connection(agent, migration_id, line, Box::new(connection));
         })
     }
-    // The constants are the URL patterns of the three requests.
     Router::new()
         .route(VM_DESCRIPTION, get(describe))
         .route(VM_HARDWARE, get(hardware))

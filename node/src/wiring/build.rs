@@ -1,6 +1,6 @@
-//! Builds every component of `basaltd` and passes it its dependencies. `build` is the entry point, and each function
-//! below it builds the component after which it is named. The types named `Node*` are mostly adapters, which implement
-//! the API's ports on this member. The types named `Peer*` send requests to other members.
+//! Builds every component of `basaltd` and passes it its dependencies. `build` is the entry point, and most functions
+//! below it build the component after which they are named. The types named `Node*` are mostly adapters, which
+//! implement the API's ports on this member. The types named `Peer*` send requests to other members.
 
 use std::sync::Arc;
 

@@ -280,7 +280,6 @@ fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metr
     // Without Open vSwitch, the OVN chassis name and the switch error come from channels that always hold `None`.
     let chassis =
         overlay.as_ref().map_or_else(|| watch::channel(None).1, |overlay| overlay.subscribe_to_chassis_name());
-    // Whether the kernel ignores soft limits on memory.
     let discards_soft_limits = capabilities.discards_soft_limits;
     let announce_task = announce::run(cluster.clone(), local_member, capabilities, chassis, shutdown.clone());
     supervisor.spawn("announce", OnPanic::Log, announce_task);

@@ -13,7 +13,7 @@ use basalt_runtime::fs;
 use crate::hardware::Devices;
 use crate::vsock::Vsock;
 
-/// Controls whether the kernel merges pages: 0 stops merging, 1 starts it, and 2 also unmerges all pages.
+/// Controls whether the kernel merges pages: 0 stops merging, 1 starts it, and 2 stops it and unmerges all pages.
 pub(super) const KSM_RUN_PATH: &str = "/sys/kernel/mm/ksm/run";
 
 /// Contains 2 if overcommit is disabled. The kernel then accounts for all private memory, including the unused address

@@ -73,9 +73,9 @@ impl QemuDriver {
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
             return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
+        let may_resolve_start = true;
         let is_running = match &old_stamp {
-            // `discover` finds the VM's QEMU process. With `true`, it also recovers from an interrupted start.
-            Some(old_stamp) => self.discover(old_stamp, true).await?.process.is_some(),
+            Some(old_stamp) => self.discover(old_stamp, may_resolve_start).await?.process.is_some(),
             None => false,
         };
         let start_check = self.check_prerequisites(guest).await.map(drop);

@@ -43,9 +43,9 @@ impl QemuDriver {
     /// Kills the VM, even if a crash of the agent interrupted its start.
     pub(super) async fn kill_guest(&self, stamp: &Stamp) -> Result<(), Error> {
         let id = stamp.id;
-        // `discover` finds the QEMU process of the last completed start. With `false`, it neither adopts nor removes
-        // the process of an interrupted start. That process is found through its pid file instead.
-        let process = self.discover(stamp, false).await?.process;
+        // The process of an interrupted start is neither adopted nor removed here. It is found through its pid file.
+        let may_resolve_start = false;
+        let process = self.discover(stamp, may_resolve_start).await?.process;
         if let Some(process) = process.or_else(|| process_from_pid_file(&self.directory(id))) {
             // If the root disk is on a storage server, a killed QEMU would leave its lock on that disk behind. So first
             // ask QEMU to terminate, which closes the disk.

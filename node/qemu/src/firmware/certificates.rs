@@ -15,8 +15,8 @@ const KEY_EXCHANGE_CERTIFICATE: &[u8] = include_bytes!("certificates/microsoft-k
 const UEFI_CERTIFICATE: &[u8] = include_bytes!("certificates/microsoft-uefi-ca-2023.der");
 const WINDOWS_CERTIFICATE: &[u8] = include_bytes!("certificates/windows-uefi-ca-2023.der");
 
-/// GUIDs of the store's format, of the vendors (namespaces) of the variables `KEK` and `db`, of the signature type for
-/// X.509 certificates, and of Microsoft as the owner of a signature.
+// GUIDs of the store's format, of the vendors (namespaces) of the variables `KEK` and `db`, of the signature type for
+// X.509 certificates, and of Microsoft as the owner of a signature.
 const AUTHENTICATED_STORE: Uuid = uuid!("aaf32c78-947b-439a-a180-2e144ec37792");
 const GLOBAL_VARIABLES: Uuid = uuid!("8be4df61-93ca-11d2-aa0d-00e098032b8c");
 const IMAGE_SECURITY_DATABASE: Uuid = uuid!("d719b2cb-3d3a-4596-a3bc-dad00e67656f");
