@@ -43,7 +43,8 @@ pub async fn create(call: Call, body: wire::ProviderGroup) -> Outcome {
     let groups = reach::find_grantable_groups(&call, &body.groups)?;
     let command = AccessCommand::PutProviderGroup { name: body.name, expect: Expect::Absent, groups };
     call.propose(Command::Access(command)).await?;
-    call.publish_event("identity-provider-group-created", location.clone(), /* project */ None);
+    let project = None;
+    call.publish_event("identity-provider-group-created", location.clone(), project);
     outcome::created(&location)
 }
 

@@ -125,8 +125,8 @@ pub(crate) enum Command {
     /// Manage scheduled, encrypted backups to external storage
     ///
     /// A backup target is a directory of any member, such as a mounted disk, or a bucket of an S3 store.
-    /// Instances and storage volumes are backed up to the target named in their key backups.target. The first backup of
-    /// each month is full; the others are incremental.
+    /// Instances and storage volumes are backed up to the target named in their key backups.target.
+    /// The first backup of each month is full; the others are incremental.
     ///
     /// To begin, create a key, and copy that file to all members and to a safe place. Without it, the backups cannot be restored:
     ///

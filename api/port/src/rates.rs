@@ -5,7 +5,6 @@ use std::time::Duration;
 /// Totals since the start of a guest or a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counters {
-    /// CPU time used, in nanoseconds.
     pub cpu_ns: u64,
     pub disk_read_bytes: u64,
     pub disk_written_bytes: u64,

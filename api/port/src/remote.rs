@@ -1,5 +1,5 @@
-//! The port through which the API looks up, downloads and uploads images on other servers. The crate `node` implements
-//! it, because the API opens no connections itself.
+//! The port through which the API looks up, downloads and uploads images on other servers. `NodeRemotes` implements it,
+//! because the API opens no connections itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -69,7 +69,8 @@ pub async fn put(call: Call, body: Put) -> Outcome {
     match ticket {
         None => call.continue_in_operation(new_operation("Creating cluster"), |call, _| async move {
             call.ports.membership.bootstrap(request).await?;
-            call.publish_event("cluster-enabled", "/1.0/cluster".into(), /* project */ None);
+            let project = None;
+            call.publish_event("cluster-enabled", "/1.0/cluster".into(), project);
             Ok(Map::new())
         }),
         Some(ticket) => call.continue_in_operation(new_operation("Joining cluster"), |call, _| async move {
@@ -124,7 +125,8 @@ async fn leave(call: Call) -> Outcome {
         return Err(Error::Refused("the last member cannot leave its cluster".into()));
     }
     call.continue_in_operation(new_operation("Leaving cluster"), |call, _| async move {
-        call.ports.membership.remove(call.local_member_id(), /* force */ false).await?;
+        let force = false;
+        call.ports.membership.remove(call.local_member_id(), force).await?;
         Ok(Map::new())
     })
 }

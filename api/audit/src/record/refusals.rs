@@ -1,5 +1,6 @@
 //! Combines repeated refused requests into summary records. Such requests cost their caller nothing, and would
-//! otherwise displace all other records. A caller is trusted if it has authenticated.
+//! otherwise displace all other records. A caller is trusted if it has authenticated, other than by a metrics
+//! certificate.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};

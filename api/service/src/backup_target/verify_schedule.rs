@@ -60,7 +60,7 @@ pub async fn run_due(service: &Arc<Service>) {
     }
 }
 
-/// Returns the series that this member has to verify now, each as its backup target and the id of its volume.
+/// Returns the series that this member has to verify now, each as its backup target and the id of the series.
 fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp) -> Vec<(BackupTarget, VolumeId)> {
     let mut verifications = Vec::new();
     // An evacuated member verifies nothing.

@@ -55,7 +55,7 @@ pub(crate) async fn post(mut call: Call, post: Post) -> Outcome {
         created_at: clock::now(),
         expires_at: options.expires_at.unwrap_or_default(),
     };
-    // Every operation that creates an image has this description, whatever the source of the image.
+    // Publishing an image has the same operation description as downloading or uploading one.
     let spec = OperationSpec { resources: Vec::new(), ..call.instance_operation("Downloading image", &instance) };
     call.continue_in_operation(spec, |call, handle| async move {
         let report_progress =

@@ -83,7 +83,7 @@ pub(crate) fn build_spec(
     let without_snapshots = source_snapshot.is_some() || body.source.instance_only || body.source.container_only;
     let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
     let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
-    // Remove the source's fixed IP addresses that the copy cannot use. A refreshed copy keeps its own fixed addresses.
+    // Remove the source's fixed addresses that the copy cannot use. A refreshed copy keeps its own fixed addresses.
     address::keep_own_addresses(
         &mut devices,
         &address::unavailable_addresses(&call.view, project, &source_spec.devices),

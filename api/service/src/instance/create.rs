@@ -47,7 +47,8 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
     let starts_later = defer_start(&call, &mut instance);
     // `simulated_view` is a simulated state in which the new volumes already exist.
     let view = volume_copies.as_ref().map_or(&call.view, |volume_copies| &volume_copies.simulated_view);
-    let mut warnings = spec::warnings(view, &instance.project, &instance.spec, /* current_instance */ None);
+    let current_instance = None;
+    let mut warnings = spec::warnings(view, &instance.project, &instance.spec, current_instance);
     warnings.extend(omissions.into_iter().chain(copy::lost_interface_warning(&call.view, &instance)));
     warnings.extend(volume_copies.iter_mut().flat_map(|volume_copies| volume_copies.warnings.drain(..)));
     if let Origin::Copy(copy) = &instance.spec.origin
@@ -83,7 +84,7 @@ pub async fn post(call: Call, mut body: Post) -> Outcome {
 }
 
 /// Refuses an instance that lacks two or more settings that its project requires, and names them all. A single missing
-/// setting is left to apply, which also refuses such an instance, but names only the first missing setting.
+/// setting is left to the state machine, which also refuses such an instance, but names only the first missing setting.
 pub(super) fn check_project_requirements(call: &Call, instance: &Instance) -> Result<(), Error> {
     let missing_settings = basalt_model::quota::missing_settings(&call.view, instance);
     let why = format!("lacks {}, which project {:?} requires", missing_settings.join(", "), instance.project.as_str());
@@ -120,8 +121,8 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
     let no_source = Source { kind: "none".into(), ..Source::default() };
     let trial_instance = new_instance_record(&call, Post { source: no_source, ..body.clone() })?;
     check_project_requirements(&call, &trial_instance)?;
-    let warnings =
-        spec::warnings(&call.view, &trial_instance.project, &trial_instance.spec, /* current_instance */ None);
+    let current_instance = None;
+    let warnings = spec::warnings(&call.view, &trial_instance.project, &trial_instance.spec, current_instance);
     let name = trial_instance.name;
     let project = trial_instance.project;
     if call.view.instance(&project, &name).is_some() {
@@ -158,7 +159,10 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
         return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
     }
     let spec = match body.source.kind.as_str() {
-        "copy" => copy::build_spec(call, &project, &body, /* refreshed_devices */ &Default::default())?,
+        "copy" => {
+            let refreshed_devices = Default::default();
+            copy::build_spec(call, &project, &body, &refreshed_devices)?
+        }
         _ => {
             let image = resolve_source_image(call, &body.source)?;
             spec_from_request(call, &project, &body, image.as_ref())?
@@ -171,7 +175,8 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
         if !keys::instance::REPLICATION_FAILOVER.of(&source_spec.config)
             && keys::instance::REPLICATION_FAILOVER.of(&body.config)
         {
-            spec::unfulfilled::check_failover(&call.view, &project, &spec, /* previous_instance */ None)?;
+            let previous_instance = None;
+            spec::unfulfilled::check_failover(&call.view, &project, &spec, previous_instance)?;
         }
         Some(Instance { spec: source_spec, ..source })
     } else {
@@ -225,6 +230,7 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         config.insert(keys::instance::VOLATILE_BASE_IMAGE.to_string(), image.fingerprint.to_string());
     }
     volatile::generate_identity(&mut config);
+    let current_devices = Default::default();
     let spec = Spec {
         kind,
         architecture,
@@ -232,11 +238,7 @@ fn spec_from_request(call: &Call, project: &ProjectName, body: &Post, image: Opt
         description: body.description.clone(),
         ephemeral: body.ephemeral,
         config,
-        devices: spec::validate_edited_devices(
-            &call.view,
-            body.devices.clone(),
-            /* current_devices */ &Default::default(),
-        )?,
+        devices: spec::validate_edited_devices(&call.view, body.devices.clone(), &current_devices)?,
         profiles: spec::resolve_profiles(&call.view, project, body.profiles.as_ref().unwrap_or(&default_profiles))?,
     };
     // Refuse settings that would not take effect as written.

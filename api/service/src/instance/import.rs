@@ -161,7 +161,8 @@ fn records_without_shared_disks(
         omissions.extend(shared_volumes::detach_host_paths(view, &mut instance, &mut snapshots));
     }
     let mut warnings = adapt_to_cluster(view, options, &mut instance, &mut snapshots, omissions)?;
-    warnings.extend(spec::warnings(view, &instance.project, &instance.spec, /* current_instance */ None));
+    let current_instance = None;
+    warnings.extend(spec::warnings(view, &instance.project, &instance.spec, current_instance));
     Ok((instance, snapshots, warnings))
 }
 
@@ -236,9 +237,11 @@ pub(crate) fn build_records(
         &ForeignSpec::from(saved_instance),
         is_renamed(options, index, saved_instance),
     ));
-    spec.devices = spec::validate_devices(&call.view, spec.devices, /* current_devices */ &Default::default())?;
+    let current_devices = Default::default();
+    spec.devices = spec::validate_devices(&call.view, spec.devices, &current_devices)?;
+    let current_spec = None;
     // Check the spec as a whole, and generate the missing MAC addresses.
-    let spec = spec::complete(&call.view, &project, spec, /* current_spec */ None)?;
+    let spec = spec::complete(&call.view, &project, spec, current_spec)?;
     let id = InstanceId(uuid::Uuid::now_v7());
     let now = clock::now();
     let mut snapshots = Vec::new();

@@ -221,7 +221,7 @@ async fn failure_message(program: &mut Child, image: &DiskImage) -> String {
 }
 
 /// Returns the error for an unreadable disk. The result has only the text of `error`, because the caller of
-/// [`DiskReader::copy`] takes an `io::Error` to mean that the upload to which it writes has ended.
+/// [`DiskReader::copy`] would mistake a broken pipe for the end of the upload.
 fn read_error(image: &DiskImage, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot read {}: {error}", image.path().display())
 }
