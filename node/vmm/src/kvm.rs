@@ -90,7 +90,8 @@ impl Vm {
         let fd = kvm.create_vm().context("KVM cannot create a VM")?;
         // The address of the task state segment, which KVM needs on Intel's processors.
         fd.set_tss_address(TASK_STATE)?;
-        sys::register_guest_memory(&fd, memory, /* logs_dirty_pages */ false).context("KVM refuses the memory")?;
+        let logs_dirty_pages = false;
+        sys::register_guest_memory(&fd, memory, logs_dirty_pages).context("KVM refuses the memory")?;
         fd.create_irq_chip()?;
         let vcpus: Result<Vec<VcpuFd>, _> = (0..processors).map(|id| fd.create_vcpu(id.into())).collect();
         let vcpus = vcpus.context("KVM cannot create a vCPU")?;

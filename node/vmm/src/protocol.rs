@@ -106,7 +106,7 @@ pub enum Request {
     Restore,
     /// Loads into an empty VM the state that another monitor sends to the socket that comes with the request.
     Receive,
-    /// Lets the guest run. If its memory is being sent for a migration, this also stops tracking changed pages.
+    /// Lets the guest run. This also ends an outgoing migration, and with it the tracking of changed pages.
     Resume,
     /// Pauses the guest, and flushes its disks.
     Pause,

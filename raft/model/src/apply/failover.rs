@@ -122,11 +122,13 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
     }
     if group.volumes.is_empty() {
         let plan = takeover_plan(state, &lost_instance, target);
-        check_volumes_on_target(state, &lost_instance, &plan, /* moving_volumes */ &[], target)?;
+        let moving_volumes = &[];
+        check_volumes_on_target(state, &lost_instance, &plan, moving_volumes, target)?;
     } else if let Some(why) = state.standby_copy_blocker(&group) {
         return Err(invalid("devices", why));
     }
-    let live = Some(Live { stage: LiveStage::Lost, ..Live::new(/* budget_ms */ None, /* may_restart */ false) });
+    let (cutover_budget_ms, may_restart) = (None, false);
+    let live = Some(Live { stage: LiveStage::Lost, ..Live::new(cutover_budget_ms, may_restart) });
     group_move::begin(state, &group, target, live, |instance| takeover_plan(&old_state, instance, target))?;
     for paused_instance in group.instances.iter().filter(|instance| instance.desired_run.intent == Intent::Frozen) {
         // The memory of the paused guest is lost, even if the takeover is aborted later.

@@ -253,7 +253,6 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
         )));
     }
     if !force && state.feature_level >= LEVEL_9 {
-        // Refuse the removal if the member holds the only copy of an image.
         super::image::check_no_only_copy(state, id)?;
     }
     let lost_volumes =

@@ -14,7 +14,8 @@ use crate::{ClusterState, Epoch, NodeId, Rejected, SnapshotId};
 pub(in crate::apply) fn check_idle(state: &ClusterState, volumes: &[&CustomVolume]) -> Outcome {
     for CustomVolume { id, name, .. } in volumes {
         find_available_volume(state, *id)?;
-        copy_source::check_not_being_copied(state, *id, /* snapshot */ None)
+        let only_snapshot = None;
+        copy_source::check_not_being_copied(state, *id, only_snapshot)
             .map_err(|why| Rejected::Busy(format!("storage volume {name}: {why}")))?;
         let backups = state.backups_of(*id).map(|backup| &backup.stage);
         if state
