@@ -187,8 +187,8 @@ impl Agent {
             self.ctx.supervisor.spawn("changed firewall tables", OnPanic::Log, watcher);
             self.ctx.supervisor.spawn("host addresses", OnPanic::Log, background::watch_addresses(Arc::clone(&self)));
         }
-        // Resume the guests that a killed agent has left paused, and end its migrations. Containers without failover
-        // are thawed before there is a quorum, because no other member can have taken them over.
+        // Resume the guests that a killed agent has left paused, and end its migrations. Containers that no other
+        // member can have taken over are thawed without waiting for a quorum.
         basalt_migration::pause::thaw_containers(&self.migration_context).await;
         let Some(mut view) = self.wait_for_latest_state().await else { return };
         basalt_migration::pause::resume_all(&self.migration_context).await;

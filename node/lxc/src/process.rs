@@ -51,7 +51,7 @@ fn is_start_command(command_line: &str, lxc_path: &Path, name: &str) -> bool {
     }
     let has_option = |flag: &str, value: &str| args.windows(2).any(|pair| pair == [flag, value]);
     // Some guests are started with `setarch ARCH lxc-start`. Until `setarch` has executed it, `lxc-start` is the third
-    // word.
+    // word. See the module `seccomp`.
     args.iter().take(3).any(|program| program.ends_with("lxc-start"))
         && has_option("-P", &lxc_path.to_string_lossy())
         && has_option("-n", name)

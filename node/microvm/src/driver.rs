@@ -245,7 +245,6 @@ impl InstanceDriver for MicroDriver {
         })
     }
 
-    /// Returns the guest's network interfaces.
     async fn links(&self, id: InstanceId) -> Result<Links, Error> {
         self.reported_links(id).await
     }

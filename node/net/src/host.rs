@@ -46,7 +46,7 @@ use crate::{
 pub use confiner::{Confiner, UnsavedTables};
 pub use hairpin::Hairpin;
 // An `Assignment` has the addresses that the cluster has assigned to an interface. A `Relay` has the data that this
-// host needs to pass traffic to and from other members on a spanning bridge.
+// host needs to pass the traffic of network forwards to and from other members.
 pub use span::{Assignment, Relay};
 
 const MAC_FILE: &str = "mac";

@@ -51,7 +51,7 @@ use crate::network::ovn::config::OvnConfig;
 /// as soon as it sees an interface.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the start of a guest waits for a port to come up. The guest is already running during this wait, and
-/// continues to run if the time limit passes.
+/// keeps trying to use its network if the time limit passes.
 const PORT_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pass waits for the switch's first answer if there are networks that need the switch. The limit is short
 /// because API requests that change a bridge are answered only after the pass has ended.
@@ -220,7 +220,8 @@ impl Overlay {
         link.mtu.checked_sub(overhead)
     }
 
-    /// Whether the switch uses its userspace datapath (`netdev`) instead of the kernel's.
+    /// Whether the switch uses its userspace datapath (`netdev`) instead of the kernel's. The userspace datapath reads
+    /// packets as the guests wrote them, so it does not fill in offloaded checksums.
     async fn uses_userspace_datapath(&self) -> bool {
         let reported_datapath = self.switch.settings().await.ok().and_then(|settings| datapath(&settings));
         // Fall back to the configured datapath, so that a running guest can be reconfigured even while the switch is

@@ -47,10 +47,10 @@ impl LxcDriver {
         if let Some(old_stamp) = old_stamp.as_ref().filter(|old_stamp| old_stamp.epoch > guest.epoch) {
             return Err(Error::EpochMismatch { id, found: old_stamp.epoch, given: guest.epoch });
         }
+        let wait_for_transition = true;
         // `change_guest` returns `None` if the guest has ended or rebooted meanwhile; the change is then repeated.
         // `includes_start_settings` says whether `config` has the new values of the settings that take effect only at a
         // start, such as the seccomp profile.
-        let wait_for_transition = true;
         let ChangeOutcome { config, includes_start_settings, failure } = loop {
             let processes = match &old_stamp {
                 Some(old_stamp) => self.discover(old_stamp, wait_for_transition).await?,

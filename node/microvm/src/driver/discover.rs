@@ -48,8 +48,9 @@ impl MicroDriver {
         Ok((last_start, process))
     }
 
-    /// Determines the outcome of a start that a crash interrupted. A VM that is running or paused is adopted, and any
-    /// other VM is killed. A VM whose monitor does not answer counts as running, so that it can be killed.
+    /// Determines the outcome of a start that a crash interrupted. A VM that has run, or has its memory, is running or
+    /// paused, and is adopted. Any other VM is killed. A VM whose monitor does not answer counts as running, so that it
+    /// can be killed.
     async fn resolve_start(
         &self,
         id: InstanceId,

@@ -137,7 +137,7 @@ impl Migratable for MicroDriver {
     async fn prepare_incoming(&self, guest: &GuestSpec, description: &str) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
         let source_vm = parse_description(description)?;
-        // A guest that does not have this instance's identity is being copied, and gets its own MAC addresses.
+        // A guest that does not have this instance's identity is a copy, and gets its own MAC addresses.
         let is_copy = source_vm.identity_instance_id != Some(guest.id);
         let hardware = self.check_and_build_hardware(guest).await?.adapt_to_saved(&source_vm.hardware, is_copy);
         let hardware = hardware.map_err(|reason| Error::Unsupported(format!("{reason}: restart it first")))?;

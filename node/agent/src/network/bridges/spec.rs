@@ -52,8 +52,7 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
     spec.mtu = bridge::BRIDGE_MTU.text(config).and_then(|text| text.parse().ok());
     spec.ipv4 = network.subnet4();
     spec.ipv6 = network.subnet6();
-    spec.ipv4_nat = network.has_nat(/* is_ipv4 */ true);
-    spec.ipv6_nat = network.has_nat(/* is_ipv4 */ false);
+    [spec.ipv4_nat, spec.ipv6_nat] = [true, false].map(|is_ipv4| network.has_nat(is_ipv4));
     spec.ipv4_routing = bridge::IPV4_ROUTING.of(config);
     spec.ipv6_routing = bridge::IPV6_ROUTING.of(config);
     spec.ipv4_firewall = bridge::IPV4_FIREWALL.of(config);
@@ -104,7 +103,7 @@ fn spec_from_config(network: &Network, view: &StateView, local_member: NodeId) -
 /// Returns the settings for a bridge that spans the cluster: the other members as the ends of the VXLAN tunnel, and the
 /// interfaces with port isolation, which must not reach each other through the tunnel.
 fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span {
-    // `ovn_number` is a unique number that the cluster assigns to each network, including bridges.
+    // The cluster assigns a unique `ovn_number` to new bridges too, not only to logical networks.
     let mut span =
         Span { vxlan_id: network.ovn_number, guest_interface_prefix: HOST_INTERFACE_PREFIX, ..Span::default() };
     for member in view.members.values() {
