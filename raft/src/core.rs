@@ -93,7 +93,8 @@ pub(crate) struct Core {
     /// Spare members that lag so far behind that they have asked for log entries which were already purged.
     pub(crate) lag_notices: Notices,
     pub(crate) followers: Followers,
-    /// A counter that advances as long as the program's worker threads are not blocked. A leader resigns if it stops.
+    /// A counter that advances as long as the program's worker threads are not blocked. A leader resigns if the
+    /// counter stands still: see the module `stall`.
     worker_ticks: AtomicU64,
     /// The current leader's Raft vote (its term and id) and the last applied entry, read at the same moment. This
     /// member uses them when it relays the log to spare members. `None` while no leader is known.

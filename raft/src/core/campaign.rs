@@ -43,9 +43,9 @@ impl Core {
             }
             if self.leader_contact() == contact && self.campaign_rank().is_some() {
                 handled_contact = contact;
-                // `true` requests a pre-vote. An error means that openraft has stopped, which
-                // `Core::run_background_tasks` reports.
-                let _ = self.raft.trigger().elect(true).await;
+                let pre_vote = true;
+                // An error means that openraft has stopped, which `Core::run_background_tasks` reports.
+                let _ = self.raft.trigger().elect(pre_vote).await;
             }
         }
     }

@@ -60,7 +60,6 @@ impl Core {
             }
             voter
         };
-        // The engine is the `openraft` library.
         let membership = self.engine_metrics().membership_config;
         let other_voters = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
         let mut polls: FuturesUnordered<_> = other_voters.map(wait_until_leads).collect();

@@ -50,8 +50,8 @@ struct Subscription<F> {
     /// The relay position: the current leader's Raft vote, which each reply carries, and the last entry that this
     /// member has applied. The log is relayed only up to that entry.
     relay_position_changes: watch::Receiver<Option<(Vote, LogId)>>,
-    /// The spare member's request. `from` is the member's id, `after` is the index of the last entry that it has and advances
-    /// with each reply, and `until` is the optional index at which the stream ends.
+    /// The spare member's request. `from` is the member's id, `after` is the index of the last entry that it has and
+    /// advances with each reply, and `until` is the optional index at which the stream ends.
     follow_request: FollowRequest,
     check_access: F,
     /// When the last reply was sent, and when the next entries may be sent; `None` if a reply is due at once.

@@ -1,4 +1,4 @@
-//! Reserves space for the Raft log on copy-on-write file systems. The log fills its segment files with zeros in
+//! Deals with file systems on which the Raft log cannot reserve space. The log fills its segment files with zeros in
 //! advance, so that it can still be written when the disk is full. This works only if a write replaces a file's blocks
 //! in place. On a copy-on-write file system a write needs new blocks, so a member with a full disk could not even store
 //! its vote in an election.

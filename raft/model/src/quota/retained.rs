@@ -15,7 +15,8 @@ pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
     }
 }
 
-/// Returns the resources that an instance retains, if it is a virtual machine whose limits were lowered since `old_state`.
+/// Returns the resources that an instance retains, if it is a virtual machine whose limits were lowered since
+/// `old_state`.
 pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, instance: &Instance) -> Option<Retained> {
     if instance.spec.kind != Kind::VirtualMachine {
         return None;

@@ -71,7 +71,7 @@ impl CustomVolume {
         }
     }
 
-    /// Returns the size in bytes that the user has chosen, or the default size. `None` if no size applies.
+    /// Returns the size in bytes that the user has chosen, or the default size. Only a block volume has a default.
     pub fn size(&self) -> Option<u64> {
         size(self.content, &self.config)
     }

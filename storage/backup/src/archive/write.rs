@@ -30,6 +30,7 @@ const QUEUE_DEPTH: usize = 8;
 /// restored or deleted while the file is being written.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of bytes that are copied from `metadata.yaml`, a VM's hardware record, or its UEFI variables file.
+/// It is the size limit that is enforced elsewhere for `metadata.yaml`. A hardware record is much smaller.
 const MAX_METADATA_BYTES: u64 = 4 << 20;
 
 /// A backup file to be written.

@@ -111,7 +111,8 @@ fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<G
     retained_guids
 }
 
-/// The backups that can be removed, in an order that never leaves a backup without its base. `backups` are ordered by age.
+/// The backups that can be removed, in an order that never leaves a backup without its base. `backups` are ordered by
+/// age.
 pub(super) fn expired_backups<'a>(
     backups: &'a [BackupEntry],
     damaged_guids: &BTreeSet<Guid>,

@@ -1,5 +1,6 @@
 //! Names and manifests of backups. A manifest's name includes the backup's time, base and size, so a listing is enough
-//! to choose a base and to apply retention. A series is all backups of one volume, and has the id of that volume.
+//! to choose a base and to apply retention. A series is all backups of one volume. Its id has the type `VolumeId`, but
+//! can differ from the volume's id, for example after a move or for a storage volume within an instance's backups.
 
 use std::fmt::{self, Display};
 

@@ -12,7 +12,8 @@ use basalt_runtime::error_chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
-// `BASE_DELAY` is one second. A `SeriesKey` is a volume id with the name of a backup target.
+// `BASE_DELAY` is the sender's unit for delays, and is unrelated to the bases of backups. A `SeriesKey` is a volume id
+// with the name of a backup target.
 use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 

@@ -5,7 +5,7 @@
 //! ```text
 //!  INSTANCE.ZONE        addresses of instances of the zone's project, on networks that name the zone
 //!  NETWORK.gw.ZONE      the gateway addresses of such a network, if it is in the default project or the zone's project
-//!  9.2.0.10.in-addr...  a PTR record from an address to its name of one of the two forms above
+//!  9.2.0.10.in-addr...  a PTR record from an address to one of the names above, in a forward zone of its network
 //!  RECORD.ZONE          the records that users have added
 //! ```
 
