@@ -59,7 +59,8 @@ pub struct NodeMigrations {
 #[async_trait]
 impl Migrations for NodeMigrations {
     fn check_address(&self, peer: &RemoteOperation) -> Result<(), PortError> {
-        self.remotes.check_address(&link::url(peer, /* secret */ "")?)
+        let secret = "";
+        self.remotes.check_address(&link::url(peer, secret)?)
     }
 
     async fn send(

@@ -92,7 +92,7 @@ pub(super) async fn build(
             }
             Device::Mount(mount) => disk::build_mount(&name, mount, allowed_directories.as_deref())
                 .map(|disk| guest_devices.disks.extend(disk)),
-            // The cloud-init drive is built later, by `instance::spec::cloud_init`.
+            // The cloud-init drive needs values that are not recorded yet, so `instance::spec::cloud_init` builds it.
             Device::Drive(drive) if drive.is_for_cloud_init() => Ok(()),
             // The engine creates the guest agent's drive.
             Device::Drive(drive) if drive.is_guest_agent_disk() => Ok(()),

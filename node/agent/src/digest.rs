@@ -24,9 +24,9 @@ struct Digest {
     target_epoch: Option<Epoch>,
     migration_stage: Option<LiveStage>,
     generation: Generation,
-    /// Changes whenever a profile or an attached volume of the instance is edited.
+    /// Changes whenever a profile or an attached volume is edited: see [`desired::inherited_edit_counts`].
     inherited_edit_counts: u64,
-    /// Counts the user's requests to run or stop the guest. `desired_run` is the latest of these requests.
+    /// The number of the user's latest request to start, stop, pause or delete the instance.
     request_number: u64,
     is_deleted: bool,
     snapshots: Vec<SnapshotRequest>,

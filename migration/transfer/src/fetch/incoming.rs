@@ -1,5 +1,5 @@
 //! Builds a volume from the states (snapshots and current content) that a sender transfers, which may take several
-//! sessions (connections). A refresh updates an existing volume instead of creating one.
+//! sessions. A refresh updates an existing volume instead of creating one.
 //!
 //! In each session, the receiver sends a `Request`, and the sender answers with an `Offer`, followed by the states. The
 //! states arrive as native streams, such as those of `zfs send`, or as changes between directory trees. The first state
@@ -154,8 +154,8 @@ impl<'a> IncomingVolume<'a> {
         match &mut self.builder {
             Builder::Files(build) => {
                 self.is_changed = true;
-                // Reopen the build with its content (`true`), and with its present disk size (`None`).
-                let attached = build.begin_state(true, None).await?;
+                let (keeps_content, new_disk_size) = (true, None);
+                let attached = build.begin_state(keeps_content, new_disk_size).await?;
                 Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await?))
             }
             Builder::Nothing | Builder::Native(_) | Builder::Complete(_) => {
@@ -276,8 +276,8 @@ impl<'a> IncomingVolume<'a> {
             // current content is taken below, and serves as the base.
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
                 if to.may_refresh_in_place {
-                    // Open the build with its content (`true`), and with its present disk size (`None`).
-                    let attached = build.begin_state(true, None).await?;
+                    let (keeps_content, new_disk_size) = (true, None);
+                    let attached = build.begin_state(keeps_content, new_disk_size).await?;
                     self.builder = Builder::Files(build);
                     return ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await;
                 }

@@ -1,7 +1,7 @@
 //! An instance's copy of its image's metadata: `metadata.yaml` and `templates/`, in the volume's directory beside the
 //! root file system.
 //!
-//! The API calls the metadata and the templates "image parts". A side file is any small file that the agent keeps in
+//! The API reaches these files through the trait `ImageParts`. A side file is any small file that the agent keeps in
 //! that directory. Guests cannot access the directory. Files are replaced atomically: after a crash, either the old or
 //! the new one exists.
 

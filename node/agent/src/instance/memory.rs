@@ -138,7 +138,6 @@ pub(super) async fn run_with_memory_saved<T>(
         tracing::error!(instance = %instance.name, %error, "cannot resume the VM after a snapshot: start it");
     }
     drop(lock);
-    // Requests a pass over the instance.
     agent.wake(instance.id);
     result
 }
@@ -174,8 +173,8 @@ pub(super) async fn keep_if_resuming(
 }
 
 /// Deletes the saved memory that a restore or refresh has brought with the disk, unless the VM is to resume from it.
-/// Such memory would take space that no quota counts. The deletion is safe: the VM is stopped, and the caller then gives
-/// it a new generation ID, so the memory's name could not match any more.
+/// Such memory would take space that no quota counts. The deletion is safe: the VM is stopped, and the caller then
+/// gives it a new generation ID, so the memory's name could not match any more.
 pub(super) async fn delete_unless_resumable(
     ctx: &Context,
     view: &StateView,

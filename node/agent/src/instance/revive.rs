@@ -24,8 +24,7 @@ pub(super) async fn restart_if_killed_while_paused(
     if !has_ended_paused(desired, &guest) {
         return None;
     }
-    // The start is not requested if the user has made a newer request, or if the instance's `boot.autostart` forbids
-    // it.
+    // The start is not requested if the user has made a newer request, or if the instance was moved meanwhile.
     match autostart::try_request_start(ctx, instance.id, desired.run_request.request_number, desired.autostart).await {
         Ok(will_start) => will_start.then_some(Pass::Again),
         Err(error) if error.is_transient() => Some(Pass::RetryLater(error)),

@@ -114,8 +114,8 @@ impl Samples {
             let age = now.duration_since(sample.first_seen_at);
             // Until a VM's guest agent answers, the host sees only interfaces without addresses.
             let is_reported = |link: &LiveInterface| link.name == "lo" || !link.addresses.is_empty();
-            // The matched value is true if the guest has not reported any interface yet.
-            let period = match !sample.live_state.interfaces.iter().any(is_reported) {
+            let awaits_interfaces = !sample.live_state.interfaces.iter().any(is_reported);
+            let period = match awaits_interfaces {
                 _ if age < EARLY_PHASE => EARLY_INTERVAL,
                 true if age < BOOT_PHASE => BOOT_INTERVAL,
                 true | false => SAMPLE_INTERVAL,

@@ -1,7 +1,6 @@
 // The tables of identities, API tokens and logins, for the Access pages and the account page.
 //
 // A table with `fill` takes the remaining height of the page. A column's `grow` is its share of the spare width.
-// Columns with `optional` are hidden if the table is too narrow, the highest number first.
 import { KeyRound, LogIn } from "lucide-react";
 import type { ReactNode } from "react";
 import { ActionButton, ActionMenu, BulkActions } from "../../actions";

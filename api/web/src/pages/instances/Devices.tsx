@@ -35,8 +35,8 @@ export function Devices({ parent, inherited }: { parent: DeviceParent; inherited
     const profileName = inherited?.[row.name]?.from;
     return row.inherited ? `Profile ${profileName}` : profileName ? `Overrides ${profileName}` : "Instance";
   };
-  // `fill` gives the table the remaining height of the page. Columns with `optional` are hidden if the table is too
-  // narrow, the highest number first. `withCommand` shows the equivalent `basalt` command below the button.
+  // `fill` gives the table the remaining height of the page. `withCommand` shows the equivalent `basalt` command below
+  // the button.
   return (
     <Table
       fill

@@ -81,8 +81,7 @@ const memberLabel = ({ location, moving_to }: InstanceRow) => (moving_to ? `${lo
 
 /**
  * Returns the columns. Those that would be empty or equal in all rows are hidden, but filters can still use them.
- * `width` is a column's minimum width in pixels, and `grow` its weight when spare width is distributed. If the table is
- * too narrow, the columns with the highest `optional` numbers are hidden first.
+ * `width` is a column's minimum width in pixels, and `grow` its weight when spare width is distributed.
  */
 function columnsFor(
   showProject: boolean,

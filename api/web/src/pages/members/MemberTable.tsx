@@ -16,8 +16,8 @@ const usedMemoryOf = ({ state }: MemberRow) => state && usedMemory(state);
 const loadAverageOf = ({ state }: MemberRow) => state?.sysinfo.load_averages[0];
 
 /**
- * With `fill`, the table takes the remaining height of the page. If the table is too narrow, columns with an `optional`
- * rank are hidden, the highest rank first. "Promised" is the sum of the memory limits of a member's running guests.
+ * With `fill`, the table takes the remaining height of the page. "Promised" is the sum of the memory limits of a
+ * member's running guests.
  */
 export function MemberTable({ members, fill = false }: { members: Loadable<MemberRow[]>; fill?: boolean }) {
   return (

@@ -1,5 +1,4 @@
-// The page of one network, with the tabs that apply to its type. If a table is too narrow, its columns with an
-// `optional` rank are hidden, the highest rank first.
+// The page of one network, with the tabs that apply to its type.
 import { ArrowRightLeft, Forward, List, Split } from "lucide-react";
 import { balancers, forwards, networks, peers } from "../../actions/catalog/network";
 import { type Schema, useAccess, useGet } from "../../api";

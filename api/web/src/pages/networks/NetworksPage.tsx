@@ -1,7 +1,7 @@
 // The Networks page, with tabs for networks, ACLs, address sets, DNS zones and packet tracing.
 //
-// In a table, `keep` filters the rows, and the child text explains the kind of object. A column with `optional` is
-// hidden if the table is too narrow, higher numbers first. `grow` is a column's weight when spare width is distributed.
+// In a table, `keep` filters the rows, and the child text explains the kind of object. `grow` is a column's weight when
+// spare width is distributed.
 import { Globe, ListTree, Network, Shield } from "lucide-react";
 import { acls, addressSets, networks, zones } from "../../actions/catalog/network";
 import type { Schema } from "../../api";

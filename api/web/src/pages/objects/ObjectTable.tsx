@@ -68,9 +68,8 @@ export function ObjectTable<T extends ListedObject>({
       to={(row) => kind.page(refOf(row))}
       toolbar={Boolean(data?.length) && <ActionButton {...createButtonProps} />}
       menu={(row) => <ActionMenu compact actions={kind.actions} target={refOf(row)} />}
-      // `width` is a column's minimum width in pixels, and `grow` is its share of the spare width. A narrow table hides
-      // the `optional` columns, those with the highest number first. `kind.key` is the field that identifies objects
-      // without a name.
+      // `width` is a column's minimum width in pixels, and `grow` is its share of the spare width. `kind.key` is the
+      // field that identifies objects without a name.
       columns={[
         { title: kind.key?.label ?? "Name", id: "name", value: (row) => refOf(row).name, grow: 1 },
         spansProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 1 },

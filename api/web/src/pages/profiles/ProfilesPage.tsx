@@ -13,7 +13,7 @@ export default function ProfilesPage() {
         scope={{ project: useProject().project }}
         icon={Layers}
         columns={[
-          // `grow` is a column's share of the spare width. A narrow table hides the highest `optional` first.
+          // `grow` is a column's share of the spare width.
           { title: "Devices", value: (row) => Object.keys(row.devices).join(", "), grow: 1, optional: 2 },
           { title: "Keys", value: (row) => Object.keys(row.config).join(", "), grow: 1, optional: 3 },
         ]}

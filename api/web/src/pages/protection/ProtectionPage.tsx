@@ -42,10 +42,7 @@ function renderOutcome(time: string | null | undefined, error: string | undefine
 
 const parseTime = (time: string | null | undefined) => (time ? Date.parse(time) : undefined);
 
-/**
- * `grow` is a column's share of the spare width. A column with `optional` is hidden if the table is too narrow; columns
- * with higher numbers are hidden first.
- */
+/** `grow` is a column's share of the spare width. */
 const COLUMNS: Column<InstanceRow>[] = [
   { title: "Instance", id: "name", value: (row) => row.name, grow: 2 },
   { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 8 },

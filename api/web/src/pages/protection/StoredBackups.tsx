@@ -13,7 +13,7 @@ export function StoredBackups({ store, instance }: { store: string; instance?: {
       !instance || (type !== "custom" && name === instance.name && project === instance.project),
   );
   // `fill` makes the table take the remaining height of the page, and `sort` puts the newest backup first. `grow` is a
-  // column's share of the spare width. If the table is too narrow, `optional` columns are hidden, highest number first.
+  // column's share of the spare width.
   return (
     <Table
       fill={!instance}

@@ -38,7 +38,7 @@ function Volumes({ pool }: { pool: string }) {
       }
       menu={(row) => <ActionMenu compact actions={volumeActions} target={row} />}
       columns={[
-        // `grow` is a column's share of the spare width. A narrow table hides the highest `optional` first.
+        // `grow` is a column's share of the spare width.
         { title: "Name", value: (row) => row.name, grow: 1 },
         allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 4 },
         { title: "Contents", value: contentTypeLabelOf, width: 110 },

@@ -11,7 +11,7 @@ export default function PoolsPage() {
   const spacePerMember = usePoolSpace();
   // `distinctSpaces` counts a disk only once if several members share it.
   const sumBytes = (pool: string, field: "used" | "total") =>
-    distinctSpaces(spacePerMember(pool).map(({ pool: poolState }) => poolState)).reduce((total, space) => total + space[field], 0);
+    distinctSpaces(spacePerMember(pool).map((space) => space.pool)).reduce((total, space) => total + space[field], 0);
   const renderSpace = ({ name }: Schema<"Pool">) =>
     sumBytes(name, "total") > 0 && (
       <Meter inline label="Space" value={sumBytes(name, "used")} max={sumBytes(name, "total")} format={bytes} />

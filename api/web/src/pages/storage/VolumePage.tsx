@@ -19,7 +19,7 @@ const VOLUME_ROUTE = "/1.0/storage-pools/{name}/volumes/{kind}/{volume}";
 
 /**
  * The table of a volume's snapshots, newest first. `fill` gives it the remaining height of the page. A column's `grow`
- * is its share of the spare width, and a column with `optional` is hidden if the table is too narrow.
+ * is its share of the spare width.
  */
 function Snapshots({ volume }: { volume: VolumeTarget }) {
   const query = useList(`${VOLUME_ROUTE}/snapshots`, volumeParams(volume));

@@ -17,7 +17,8 @@ export function useFilter(name: string): [string, (value: string) => void] {
     const page = history.location.pathname;
     setTypedValue(value);
     clearTimeout(timer.current);
-    timer.current = window.setTimeout(() => page === history.location.pathname && setUrlValue(value), URL_UPDATE_DELAY_MS);
+    const updateUrl = () => page === history.location.pathname && setUrlValue(value);
+    timer.current = window.setTimeout(updateUrl, URL_UPDATE_DELAY_MS);
   };
   return [typedValue ?? urlValue, change];
 }

@@ -111,7 +111,7 @@ impl Root {
     }
 
     /// Returns the directory entry at `path`, for reading its attributes. A `Node` is an `O_PATH` handle of a file of
-    /// any type. The flag of `Chroot::node` says whether a symbolic link in the last component is followed.
+    /// any type. `follows_link` says whether a symbolic link in the last component is followed.
     pub(super) fn open_entry(&self, path: &Path, follows_link: bool) -> io::Result<Node> {
         self.chroot.node(path, follows_link)
     }

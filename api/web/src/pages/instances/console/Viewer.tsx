@@ -25,7 +25,10 @@ interface ViewerProps {
 /** The colour of the status indicator in each phase of the session. */
 const TONES = { connecting: "busy", connected: "good", ended: "neutral" } as const;
 
-/** The attribute `data-keeps-keys` disables the page's keyboard shortcuts, so that all keys reach the guest. */
+/**
+ * The frame of a terminal or a screen. The attribute `data-keeps-keys` disables the page's keyboard shortcuts, so that
+ * all keys reach the guest.
+ */
 export function Viewer({ instance: { name, project }, view, session, ref, command, children }: ViewerProps) {
   const { state, reconnect } = session;
   const toolbar = useRef<HTMLDivElement>(null);

@@ -67,8 +67,9 @@ function EntryName({ entry }: { entry: Entry }) {
 
 function Directory({ instance, path }: { instance: InstanceRow; path: string }) {
   const { source, page, snapshot } = useFileLocations(instance);
+  const withDetails = true;
   // `every: false` turns off the periodic reload.
-  const entries = useRequest(source<Entry[]>(path, /* details */ true), { every: false });
+  const entries = useRequest(source<Entry[]>(path, withDetails), { every: false });
   const onDone = () => entries.refetch();
   // The target of an action is the object on which it acts.
   const directoryTarget = { name: path, instance: instance.name, project: instance.project, path };
@@ -93,8 +94,6 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
         rowKey={(row) => row.name}
         sort="name"
         to={pageOf}
-        // `fill` makes the table take the remaining height of the page. If the table is too narrow, `optional` columns
-        // are hidden, the highest number first.
         columns={[
           {
             title: "Name",
