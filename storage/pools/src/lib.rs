@@ -193,7 +193,7 @@ impl Pools {
     }
 
     /// Returns the free and total bytes of each pool, as last measured. A pool is measured before it is reported to the
-    /// cluster as ready, so every ready pool has an entry.
+    /// cluster as ready.
     pub fn free_and_total_bytes(&self) -> BTreeMap<String, (u64, u64)> {
         self.space.lock().clone()
     }

@@ -103,7 +103,8 @@ impl Draft {
         }
         self.start_export().await?;
         self.export().format_ext4().await?;
-        self.export().mount(/* writable */ true).await?;
+        let writable = true;
+        self.export().mount(writable).await?;
         let directory = self.export().volume_directory;
         let restrict_mode = move || std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700));
         self.backend().run_blocking("create file system", restrict_mode).await
@@ -150,7 +151,8 @@ impl Draft {
         self.start_export().await?;
         if self.content != Content::Block {
             if !self.export().is_mounted() {
-                self.export().mount(/* writable */ true).await?;
+                let writable = true;
+                self.export().mount(writable).await?;
             }
             return self.export().attached_files().await;
         }

@@ -47,8 +47,8 @@ impl SharedPool {
         let Some(manifest) = register.read_manifest(&keys).await? else { return Ok(None) };
         let next_epoch = keys.iter().map(|key| key.epoch).max().unwrap_or_default().next();
         let snapshots = manifest.snapshots.iter().map(|snapshot| snapshot.id).collect();
-        // `None` opens the current content, and not a snapshot.
-        let view = self.view_state(id, &manifest.current_state, None).await;
+        let snapshot = None;
+        let view = self.view_state(id, &manifest.current_state, snapshot).await;
         Ok(Some(StoredVolume { epoch: manifest.epoch, next_epoch, snapshots, view }))
     }
 }

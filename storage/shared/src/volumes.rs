@@ -62,8 +62,8 @@ impl LockedVolume<'_> {
             backend.grow_image(image, size).await?;
             // Move the backup GPT to the new end of the disk, unless a guest is running: the guest moves it itself.
             if is_unused {
-                // The empty list says that no Ceph client had the image open before this export.
-                let extend_result = match self.export_and_record_client(image, &[]).await {
+                let earlier_watchers: &[String] = &[];
+                let extend_result = match self.export_and_record_client(image, earlier_watchers).await {
                     Ok(()) => export.extend_partition_table(size).await,
                     failure => failure,
                 };
@@ -131,9 +131,9 @@ impl Volumes for SharedPool {
             Origin::Empty => {
                 let default_size = (volume.content == Content::Block).then_some(disk::DEFAULT_SIZE);
                 build.reset_to_empty(volume.size.or(default_size)).await?;
-                // The first argument is the minimum size in bytes, which applies if the volume has no configured size.
-                // The second names the source of the content in error messages.
-                build.fit_to_volume_size(0, ORIGIN_IN_ERRORS).await?;
+                // The minimum applies only if the volume has no configured size.
+                let min_size = 0;
+                build.fit_to_volume_size(min_size, ORIGIN_IN_ERRORS).await?;
             }
             Origin::Image(fingerprint) => {
                 self.clone_image(fingerprint, &mut build.draft).await?;

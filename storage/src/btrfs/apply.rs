@@ -225,7 +225,8 @@ mod tests {
 
     /// Applies an incremental stream with the commands `steps` to `directory`. `before` is a copy of the parent state.
     fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
-        let bytes = stream(/* is_incremental */ true, steps);
+        let is_incremental = true;
+        let bytes = stream(is_incremental, steps);
         let mut stream = Stream::new(bytes.as_slice());
         let header = stream.read_header()?;
         apply(Target { directory, parent_state: Some(before), is_volume: true }, header, &mut stream)

@@ -50,7 +50,6 @@ pub(crate) async fn open(
     if let Err(error) = setup.use_direct_io().await {
         tracing::info!(%error, "the loop device of {} uses buffered I/O", setup.error_context);
     }
-    // Native streams transfer volumes in the format of `btrfs send`.
     let native = BtrfsStreams::new(store.clone(), &setup.base().path, setup.runner, setup.error_context);
     Ok(Store { native_streams: Some(Arc::new(native)), ..Store::new(Arc::new(store)) })
 }

@@ -120,7 +120,6 @@ impl Volumes for DirStore {
 
     async fn resize(&self, id: VolumeId, size: Option<u64>, _: Accounting) -> Result<(), Error> {
         self.run_blocking("resize volume", move |inner| {
-            // `Point::Now` selects the volume's current content rather than a snapshot.
             let layered = inner.find_state_directory(id, Point::Now)?.is_layered;
             match (inner.attach(id)?, size) {
                 (Attached::Directory(_), size) => inner.resize_files(id, size),

@@ -78,9 +78,8 @@ impl Streams for DirStore {
 
     async fn begin_refresh(&self, new_volume: &NewVolume) -> Result<Option<Box<dyn Build>>, Error> {
         let new_volume = *new_volume;
-        let staged = self
-            .run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, /* base */ None))
-            .await?;
+        let base = None;
+        let staged = self.run_blocking("prepare refresh", move |inner| inner.stage_refresh(&new_volume, base)).await?;
         Ok(Some(Box::new(DirBuild { store: self.clone(), new_volume, staged })))
     }
 }

@@ -22,7 +22,7 @@
 //! in both, since no user can set the ctime. The ctime also shows which checksums of an earlier description are still
 //! valid: a volume [caches](cache_checksums) its last description, and only changed files are read again.
 //!
-//! **If nothing differs**, the sender writes an empty stream, and the receiver need not copy any data either.
+//! **If nothing differs**, the sender writes nothing, and the receiver need not copy any data either.
 //!
 //! **Blocks.** Every stream is framed in checksummed blocks. Blocking code reads and writes the blocks through a
 //! channel, and `block::read` and `block::write` connect that channel to an asynchronous stream.

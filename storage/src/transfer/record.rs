@@ -16,6 +16,8 @@
 //! run     offset length data                 a flag in the offset marks a run without data: see `RunKind`
 //! ```
 //!
+//! A stream holds the changes to the tree that the receiver has: see [`super::delta`].
+//!
 //! An entry contains only its own name: a path results from descending into directories. All input is bounded and
 //! validated here, so that the other modules can rely on it: names are valid, modes and ids are in range.
 

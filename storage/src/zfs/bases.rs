@@ -1,6 +1,7 @@
 //! Backup bases. A base is the snapshot of a disk from its last backup, which ZFS needs to report what has changed
 //! since. Each series of backups has its own base. When the user removes that snapshot, it is hidden instead of
-//! destroyed. To release a base is to remove its property `basalt:base`, or to destroy it if it is hidden.
+//! destroyed. To release a base is to destroy it if it is hidden and has no clones, and otherwise to remove its
+//! property `basalt:base`.
 //!
 //! ```text
 //!   <id>@snap-S                            a snapshot of the volume <id>

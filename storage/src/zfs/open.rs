@@ -42,7 +42,7 @@ struct Owner {
 enum Ownership {
     /// The stamps match this member, state directory and pool.
     Ours,
-    /// The pool belongs to this member, but is stamped with a former member name or a former state directory path.
+    /// The pool belongs to this member, but is stamped with a former path or name of the state directory.
     Moved,
     /// The pool belongs to another member, state directory or pool.
     Theirs,

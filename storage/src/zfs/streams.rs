@@ -98,7 +98,6 @@ impl ZfsStore {
         }
         self.zfs.mount(dataset).await?;
         let min_bytes = 0;
-        // `ORIGIN_IN_ERRORS` is the phrase by which error messages refer to the source volume.
         self.check_and_resize(dataset, new_volume, min_bytes, ORIGIN_IN_ERRORS).await?;
         if is_ready_at_once { Ok(()) } else { self.mark_complete(new_volume, dataset).await }
     }

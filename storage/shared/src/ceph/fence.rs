@@ -31,7 +31,6 @@ impl Blocklist for Ceph {
         let Some(json) = self.run_if_exists(step, self.rbd_command(&["status", image, "--format=json"])).await? else {
             return Ok(Vec::new());
         };
-        // `self.link` is the connection to the Ceph cluster.
         Ok(self.link.parse_json::<Status>(step, &json)?.watchers.into_iter().map(|watcher| watcher.address).collect())
     }
 

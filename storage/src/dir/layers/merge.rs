@@ -127,7 +127,6 @@ impl Inner {
     /// The chain of a volume, followed by those of its snapshots that have one.
     fn read_chains(&self, id: VolumeId) -> Result<Vec<Chain>, Error> {
         let snapshots = self.list_snapshot_stamps(id)?.into_iter().filter(|stamp| stamp.is_layered);
-        // A `Point` selects a volume's current content (`Now`), or one of its snapshots.
         let points = [Point::Now].into_iter().chain(snapshots.map(|stamp| Point::Snapshot(stamp.snapshot)));
         points.map(|point| self.read_chain(&self.find_state_directory(id, point)?.directory)).collect()
     }
