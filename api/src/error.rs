@@ -11,7 +11,7 @@ pub(crate) trait HttpError {
 impl HttpError for Error {
     fn status_code(&self) -> StatusCode {
         match self {
-            Error::Invalid { .. } | Error::Refused(_) | Error::LimitReached { .. } | Error::ConsoleInUse => {
+            Error::Invalid { .. } | Error::Refused(_) | Error::NoCapacity { .. } | Error::LimitReached { .. } | Error::ConsoleInUse => {
                 StatusCode::BAD_REQUEST
             }
             Error::NotTrusted | Error::Forbidden(_) => StatusCode::FORBIDDEN,

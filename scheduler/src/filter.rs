@@ -8,6 +8,7 @@ use basalt_model::limit::Cpu;
 use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::Load;
+use basalt_model::reason::Problem;
 use basalt_model::target::Target;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName, keys};
@@ -64,10 +65,7 @@ pub enum Reason {
     PoolPending(PoolName),
     #[error("storage pool {pool} is not ready: {why}")]
     PoolNotReady { pool: PoolName, why: String },
-    #[error(
-        "not enough space in storage pool {pool}: {} of {} is neither used nor committed, {} needed",
-        format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed)
-    )]
+    #[error("not enough space in storage pool {pool}")]
     Disk { pool: PoolName, free: u64, total: u64, needed: u64 },
     #[error("storage volume {0} does not exist")]
     NoVolume(VolumeName),
@@ -83,15 +81,34 @@ pub enum Reason {
     Cpus { has: u32, needed: u32 },
     #[error("has no CPU {cpu}: it has {has}")]
     NoSuchCpu { cpu: u32, has: u32 },
-    #[error("not enough memory: {} free of {}, {} needed", format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed))]
+    #[error("not enough memory")]
     Memory { free: u64, total: u64, needed: u64 },
-    #[error(
-        "not enough huge pages (vm.nr_hugepages): {} free of {}, {} needed", format_bytes(*.free), format_bytes(*.total), format_bytes(*.needed)
-    )]
+    #[error("not enough huge pages (vm.nr_hugepages)")]
     HugePages { free: u64, total: u64, needed: u64 },
 }
 
 impl Reason {
+    /// Returns the problem "`subject`: reason". Unlike the text of the reason itself, it includes the capacity figures.
+    pub fn to_problem(&self, subject: &str) -> Problem {
+        Problem { capacity_figures: self.capacity_figures(), ..Problem::other(format!("{subject}: {self}")) }
+    }
+
+    fn capacity_figures(&self) -> Option<String> {
+        match *self {
+            Reason::Memory { free, total, needed } | Reason::HugePages { free, total, needed } => {
+                Some(format!("{} free of {}, {} needed", format_bytes(free), format_bytes(total), format_bytes(needed)))
+            }
+            Reason::Disk { free, total, needed, .. } => Some(format!(
+                "{} of {} is neither used nor committed, {} needed",
+                format_bytes(free),
+                format_bytes(total),
+                format_bytes(needed)
+            )),
+            Reason::VolumePool { ref why, .. } => why.capacity_figures(),
+            _ => None,
+        }
+    }
+
     /// Whether the reason is transient and may be gone in a few seconds: the member has just joined, or has just missed
     /// heartbeats.
     pub fn is_transient(&self) -> bool {

@@ -55,7 +55,6 @@ mod takeover;
 pub use evacuate::{
     Destinations, Forecast, GuestEffect, forecast, forecast_restore, give_up_move, next_evacuation_commands,
 };
-pub use explain::{explain_refusal, remove_capacity_figures};
 pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{

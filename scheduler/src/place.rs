@@ -4,6 +4,7 @@
 
 use basalt_model::instance::{Instance, Origin, Placement};
 use basalt_model::port::Liveness;
+use basalt_model::reason;
 use basalt_model::target::Target;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
@@ -28,6 +29,11 @@ pub struct Unplaceable {
 }
 
 impl Unplaceable {
+    /// Returns the refusal in the form in which it is recorded.
+    pub fn to_reason(&self) -> reason::Reason {
+        explain_refusal(&self.name, &self.reasons)
+    }
+
     /// Whether one of the reasons is transient, so that the caller may wait a few seconds and try again.
     pub fn is_transient(&self) -> bool {
         self.reasons.iter().any(|(_, reason)| reason.is_transient())
@@ -53,7 +59,7 @@ pub enum Decision {
     },
     /// No member can take the instance. `is_transient` says that a reason is transient, so that the caller may wait a
     /// few seconds and try again.
-    Refuse { id: InstanceId, reason: String, is_transient: bool },
+    Refuse { id: InstanceId, reason: reason::Reason, is_transient: bool },
 }
 
 /// Returns the best member for `request`.
@@ -207,7 +213,7 @@ pub fn next_placements_with(
         Err(unplaceable) => Decision::Refuse {
             id: instance.id,
             is_transient: unplaceable.is_transient(),
-            reason: unplaceable.to_string(),
+            reason: unplaceable.to_reason().for_level(view.feature_level),
         },
     };
     unplaced_instances.iter().zip(&requests).map(decide).collect()

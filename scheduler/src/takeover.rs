@@ -140,7 +140,7 @@ fn refusal(capacity: &ClusterCapacity<'_>, request: &Request, copy_ages: &[(Node
         .filter(|candidate| copy_ages.iter().any(|(copy_holder, _)| *copy_holder == candidate.member.id));
     let reasons = reasons.filter_map(|candidate| {
         let reason = filter::check(capacity.view, candidate, request).err()?;
-        Some(format!("{}: {reason}", candidate.member.name))
+        Some(reason.to_problem(candidate.member.name.as_str()).to_string())
     });
     let reasons: Vec<String> = reasons.collect();
     if reasons.is_empty() { "no member that is online has a copy of it".to_owned() } else { reasons.join("; ") }

@@ -125,7 +125,7 @@ fn networks_are_those_of_the_project() {
     add(&mut alone, of("own", 2));
     let decisions = next_placements(&alone, &Heard::default(), 10);
     let [_, Decision::Refuse { reason, .. }] = &decisions[..] else { panic!("{decisions:?}") };
-    assert!(reason.contains("br0"), "{reason}");
+    assert!(reason.to_string().contains("br0"), "{reason}");
     let own = ProjectName::new("own").unwrap();
     let network = Network { project: own, ..Network::new(NetworkName::new("br0").unwrap(), NetworkKind::Ovn) };
     alone.networks.insert(network.id(), network);
@@ -160,9 +160,10 @@ fn an_instance_goes_where_its_volumes_are() {
         panic!("{decisions:?}")
     };
     assert_eq!(*node, NodeId(2));
+    let apart = apart.to_string();
     assert!(apart.contains("node1, node3: storage volume data is on member node2"), "{apart}");
     assert!(apart.contains("node2: storage volume logs is on member node3"), "{apart}");
-    assert!(lost.contains("storage volume lost does not exist"), "{lost}");
+    assert!(lost.to_string().contains("storage volume lost does not exist"), "{lost}");
 }
 
 #[test]

@@ -24,14 +24,15 @@ ANSWER = 120
 class ApiError(Exception):
     """A refused or failed request. `code` is its HTTP status, or None if the agent does not answer."""
 
-    def __init__(self, code, message):
+    def __init__(self, code, message, cause=None):
         super().__init__(message)
         self.code = code
+        self.cause = cause
 
     @property
     def is_uninitialised(self):
         """Whether the agent runs, but is not a member of a cluster."""
-        return self.code == 503 and "not initialised" in str(self)
+        return self.cause == "not-initialised"
 
 
 class UnixConnection(http.client.HTTPConnection):
@@ -107,7 +108,7 @@ class Api:
         finally:
             connection.close()
         if answer["type"] == "error":
-            raise ApiError(response.status, answer["error"])
+            raise ApiError(response.status, answer["error"], answer.get("error_cause", {}).get("type"))
         return answer
 
 

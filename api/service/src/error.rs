@@ -1,6 +1,7 @@
 //! Errors of requests and of long-running work. Users see the texts, in responses and in operations.
 
 use basalt_model::keys::InvalidKey;
+use basalt_model::reason::Reason;
 use basalt_model::{NodeId, ProposeError, ReadError, Rejected, restriction};
 use basalt_port::PortError;
 use basalt_types::envelope::ErrorCause;
@@ -17,6 +18,10 @@ pub enum Error {
     /// The request would exceed the project limit with this configuration key.
     #[error("{message}")]
     LimitReached { key: String, message: String },
+    /// No member has the capacity for an instance. Only `detailed_message` has the capacity figures of the members,
+    /// which tenants must not see.
+    #[error("{message}")]
+    NoCapacity { message: String, detailed_message: String },
     #[error("This console is already connected. Force is required to take it over.")]
     ConsoleInUse,
     #[error("not authorized")]
@@ -76,6 +81,9 @@ impl Error {
     pub(crate) fn to_refusal(&self, message: String) -> Self {
         match self {
             Error::LimitReached { key, .. } => Error::LimitReached { key: key.clone(), message },
+            Error::NoCapacity { message: step_message, detailed_message } => {
+                Error::NoCapacity { detailed_message: message.replace(step_message, detailed_message), message }
+            }
             _ => Error::Refused(message),
         }
     }
@@ -84,10 +92,12 @@ impl Error {
     pub fn typed_cause(&self) -> Option<ErrorCause> {
         match self {
             Error::NotTrusted => Some(ErrorCause::NotTrusted),
+            Error::NotInitialised => Some(ErrorCause::NotInitialised),
             Error::NoQuorum(_) => Some(ErrorCause::NoQuorum),
             Error::AlreadyExists(_) => Some(ErrorCause::AlreadyExists),
             Error::ConsoleInUse => Some(ErrorCause::ConsoleInUse),
             Error::LimitReached { key, .. } => Some(ErrorCause::LimitReached { key: key.clone() }),
+            Error::NoCapacity { message, .. } => Some(ErrorCause::NoCapacity { summary: message.clone() }),
             _ => None,
         }
     }
@@ -107,6 +117,17 @@ impl Error {
 
 pub(crate) fn fail_if_some(error: Option<Error>) -> Result<(), Error> {
     error.map_or(Ok(()), Err)
+}
+
+impl From<&Reason> for Error {
+    fn from(reason: &Reason) -> Self {
+        let message = reason.text_without_capacity_figures();
+        if reason.problems().iter().any(|problem| problem.capacity_figures.is_some()) {
+            Error::NoCapacity { message, detailed_message: reason.to_string() }
+        } else {
+            Error::Refused(message)
+        }
+    }
 }
 
 impl From<Rejected> for Error {

@@ -1,7 +1,8 @@
 //! Hides the load and the capacity of members from callers that may not inspect them.
 
 use basalt_model::access::Need;
-use basalt_scheduler::{Choice, Unplaceable, remove_capacity_figures};
+use basalt_scheduler::{Choice, Unplaceable};
+use basalt_types::envelope::ErrorCause;
 use basalt_types::operation::Operation;
 
 use crate::error::Error;
@@ -17,23 +18,26 @@ pub(crate) fn redact_choice(caller: &Identity, choice: Result<Choice, Unplaceabl
     match choice {
         _ if may_see_load(caller) => choice.map_err(|refusal| refusal.to_string()),
         Ok(Choice { node, .. }) => Ok(Choice { node, why: String::new() }),
-        Err(refusal) => Err(remove_capacity_figures(&refusal.to_string())),
+        Err(refusal) => Err(refusal.to_reason().text_without_capacity_figures()),
     }
 }
 
-/// Returns as much of an error as the caller may know. It may quote a refusal of the scheduler.
+/// Returns as much of an error as the caller may know.
 pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
     match error {
-        Error::Refused(why) if !may_see_load(caller) => Error::Refused(remove_capacity_figures(&why)),
+        Error::NoCapacity { message, .. } if !may_see_load(caller) => {
+            Error::NoCapacity { detailed_message: message.clone(), message }
+        }
         other => other,
     }
 }
 
 /// Returns as much of an operation as the caller may know. A user with more rights may have started the operation.
 pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
-    if may_see_load(caller) {
-        operation
-    } else {
-        Operation { err: remove_capacity_figures(&operation.err), ..operation }
+    match &operation.err_cause {
+        Some(ErrorCause::NoCapacity { summary }) if !may_see_load(caller) => {
+            Operation { err: summary.clone(), ..operation }
+        }
+        _ => operation,
     }
 }

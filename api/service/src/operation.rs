@@ -342,8 +342,12 @@ impl OperationHandle {
                     set_status(op, Status::Success);
                 }
                 Some(Err(error)) => {
-                    op.err = error.to_string();
                     op.err_cause = error.typed_cause();
+                    op.err = match error {
+                        // `load::redact_operation` replaces this text for callers that may not see it.
+                        Error::NoCapacity { detailed_message, .. } => detailed_message,
+                        error => error.to_string(),
+                    };
                     set_status(op, Status::Failure);
                 }
                 None => {

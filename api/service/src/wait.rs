@@ -121,7 +121,7 @@ enum Creation {
 fn creation_result(view: &StateView, instance: &Instance, handle: &OperationHandle) -> Option<Result<Creation, Error>> {
     if let Placement::Unplaced { refusal } = &instance.placement {
         return match refusal {
-            Some(why) => Some(Err(Error::Refused(why.clone()))),
+            Some(why) => Some(Err(why.into())),
             None => {
                 handle.set_progress(PROGRESS_KEY, "Looking for a member");
                 None

@@ -17,6 +17,7 @@ use basalt_model::member::{Announcement, Health, Member};
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::RaftStatus;
+use basalt_model::reason::{Problem, Reason};
 use basalt_model::secrets::Secrets;
 use basalt_model::snapshot::{Snapshot, Stage};
 use basalt_model::target::Target;
@@ -391,7 +392,9 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
     let epoch = match &instance.placement {
         Placement::Unplaced { refusal: Some(_) } => return None,
         Placement::Unplaced { refusal: None } if instance.name.as_str().starts_with("nowhere") => {
-            let reason = "node1: not enough memory: 0 B free of 2 GiB, 1 GiB needed".to_owned();
+            let capacity_figures = Some("0 B free of 2 GiB, 1 GiB needed".to_owned());
+            let shortage = Problem { capacity_figures, ..Problem::other("node1: not enough memory") };
+            let reason = Reason::from(shortage).for_level(view.feature_level);
             return Some(Command::Instance(InstanceCommand::RefusePlacement { id, reason }));
         }
         Placement::Unplaced { refusal: None } => {

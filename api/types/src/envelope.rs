@@ -19,6 +19,8 @@ pub enum Kind {
 pub enum ErrorCause {
     /// The server does not trust the caller.
     NotTrusted,
+    /// The server does not belong to a cluster yet.
+    NotInitialised,
     /// The member cannot reach a leader that has a quorum.
     NoQuorum,
     /// Another object has the name or the fingerprint.
@@ -29,6 +31,11 @@ pub enum ErrorCause {
     LimitReached {
         /// The configuration key of the limit, such as `limits.snapshots`.
         key: String,
+    },
+    /// No member has enough memory or disk space for the instance.
+    NoCapacity {
+        /// The error message without the free capacity of the members. Tenants see only this text.
+        summary: String,
     },
     /// A cause that a later release has added.
     #[serde(other)]

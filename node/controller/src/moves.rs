@@ -83,7 +83,10 @@ fn next_move_command(
         None => match explained_choice(view, liveness, &move_request(view, instance)?) {
             Ok(Choice { node, why }) => Some(InstanceCommand::ChooseMember { id, epoch: target_epoch, node, why }),
             Err(why) if why.is_transient() && may_wait(id, target_epoch) => None,
-            Err(why) => Some(InstanceCommand::AbortMove { id, target_epoch, reason: why.to_string().into() }),
+            Err(why) => {
+                let reason = why.to_reason().for_level(view.feature_level);
+                Some(InstanceCommand::AbortMove { id, target_epoch, reason })
+            }
         },
         // The offline target may have received all data already. In that case its report arrives after the abort, and
         // the target deletes its copy.

@@ -1,11 +1,12 @@
-//! Finds the snapshot and backup schedules that cannot run. A backup that has run and failed gets its warning
-//! elsewhere.
+//! Finds the snapshot and backup schedules that cannot run, and the snapshots that have failed. The warnings about failed
+//! backups come from `basalt_model::decision::warning`.
 
 use std::collections::BTreeMap;
 
 use basalt_model::instance::Config;
 use basalt_model::keys::instance::{BACKUPS_SCHEDULE, BACKUPS_TARGET, SNAPSHOTS_SCHEDULE};
 use basalt_model::keys::project::{RESTRICTED_BACKUPS, RESTRICTED_SNAPSHOTS};
+use basalt_model::level::LEVEL_11;
 use basalt_model::restriction::remedy;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::Volume;
@@ -16,9 +17,6 @@ use basalt_scheduler::snapshot_schedule::{allows_scheduled_snapshots, is_at_snap
 
 use crate::backup_schedule::are_backups_blocked;
 
-/// Beginning of the message about a snapshot that has failed.
-const SNAPSHOT_FAILED_PREFIX: &str = "The last snapshot has failed";
-
 /// A volume that has a schedule or a backup target.
 struct ScheduledVolume<'a> {
     volume: Volume<'a>,
@@ -26,28 +24,29 @@ struct ScheduledVolume<'a> {
     config: Config,
 }
 
-/// Returns a warning message for each schedule that cannot run, by `Cause`, which identifies the warning.
+/// Returns the message of each warning, by its `Cause`: the kind of the problem and the affected object.
 pub(super) fn warnings_by_cause(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
     let mut problems = BTreeMap::new();
     let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
     let open_warnings: BTreeMap<&Cause, &Warning> = open_warnings.map(|warning| (&warning.cause, warning)).collect();
     for scheduled_volume in view.ready_volumes().filter_map(as_scheduled_volume) {
-        let backup_cause = scheduled_volume.cause("backups");
-        let snapshot_cause = scheduled_volume.cause("snapshots");
         if let Some(why) = scheduled_volume.backup_obstacle(view) {
-            problems.insert(backup_cause, format!("Scheduled backups are not created: {why}"));
+            let cause = scheduled_volume.cause(Kind::BackupFailure, "backups");
+            problems.insert(cause, format!("Scheduled backups are not created: {why}"));
         }
-        if SNAPSHOTS_SCHEDULE
-            .of(&scheduled_volume.config)
-            .is_some_and(|schedule| schedule.has_times() || schedule.includes_startup)
-        {
-            let message = scheduled_volume
-                .snapshot_obstacle(view, now)
-                .map(|why| format!("Scheduled snapshots are not taken: {why}"));
-            let message = message.or_else(|| {
-                scheduled_volume.failed_snapshot_message(view, open_warnings.get(&snapshot_cause).copied())
-            });
-            problems.extend(message.map(|message| (snapshot_cause, message)));
+        let snapshot_schedule = SNAPSHOTS_SCHEDULE.of(&scheduled_volume.config);
+        if !snapshot_schedule.is_some_and(|schedule| schedule.has_times() || schedule.includes_startup) {
+            continue;
+        }
+        let obstacle_cause = scheduled_volume.cause(Kind::BackupFailure, "snapshots");
+        let failure_cause = scheduled_volume.cause(Kind::SnapshotFailure, "snapshots");
+        let open_failure_warning = open_warnings.get(&failure_cause).copied();
+        if let Some(why) = scheduled_volume.snapshot_obstacle(view, now) {
+            problems.insert(obstacle_cause, format!("Scheduled snapshots are not taken: {why}"));
+        } else if let Some(message) = scheduled_volume.failed_snapshot_message(view, open_failure_warning) {
+            // Members below feature level 11 do not know `Kind::SnapshotFailure`.
+            let cause = if view.feature_level >= LEVEL_11 { failure_cause } else { obstacle_cause };
+            problems.insert(cause, message);
         }
     }
     problems
@@ -64,12 +63,12 @@ fn as_scheduled_volume(volume: Volume<'_>) -> Option<ScheduledVolume<'_>> {
 
 impl ScheduledVolume<'_> {
     /// Returns the cause of a warning about the volume's `collection`, which is "backups" or "snapshots".
-    fn cause(&self, collection: &str) -> Cause {
+    fn cause(&self, kind: Kind, collection: &str) -> Cause {
         // Members may have volumes of the same name.
         let node = self.volume.instance().is_none().then_some(self.owner);
         let project = Some(self.volume.project().clone());
         let entity = format!("{}/{collection}", self.volume.path());
-        Cause { kind: Kind::BackupFailure, project, entity, node }
+        Cause { kind, project, entity, node }
     }
 
     fn owner_offline_reason(&self, view: &StateView) -> Option<String> {
@@ -118,7 +117,7 @@ impl ScheduledVolume<'_> {
         match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
-            // By default, the schedule of a stopped instance is not active.
+            // An offline member is no obstacle if no snapshot is due: by default, stopped instances get none.
             (Ok(_), Ok(_)) if is_schedule_active(self.volume) => self.owner_offline_reason(view),
             (Ok(_), Ok(_)) => None,
         }
@@ -130,14 +129,11 @@ impl ScheduledVolume<'_> {
         let outcomes = view.snapshots_of_any_volume(self.volume.id).filter_map(|snapshot| match &snapshot.stage {
             Stage::Ready => Some((snapshot.created_at, None)),
             Stage::Failed { reason } => {
-                Some((snapshot.created_at, Some(format!("{SNAPSHOT_FAILED_PREFIX}: {reason}"))))
+                Some((snapshot.created_at, Some(format!("The last snapshot has failed: {reason}"))))
             }
             Stage::Pending | Stage::Deleting | Stage::Receiving | Stage::Obsolete => None,
         });
-        let earlier_failure =
-            open_warning.filter(|open_warning| open_warning.message.starts_with(SNAPSHOT_FAILED_PREFIX));
-        let earlier_failure =
-            earlier_failure.map(|open_warning| (open_warning.last_seen, Some(open_warning.message.clone())));
+        let earlier_failure = open_warning.map(|warning| (warning.last_seen, Some(warning.message.clone())));
         outcomes.chain(earlier_failure).max_by_key(|(time, _)| *time)?.1
     }
 }

@@ -123,6 +123,7 @@ impl HostWarnings {
             | Kind::DeferredChange
             | Kind::ExposedKey
             | Kind::IncompleteCopy
+            | Kind::SnapshotFailure
             | Kind::TrafficLimit => false,
         };
         // This task resolves only the warnings that it is responsible for. `has_own_reporter` excludes the warnings

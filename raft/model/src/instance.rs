@@ -225,7 +225,7 @@ pub enum Placement {
     /// No owner yet. `refusal` says why the scheduler found none, if it has tried.
     Unplaced {
         #[serde(rename = "refused")]
-        refusal: Option<String>,
+        refusal: Option<Reason>,
     },
     /// Placed on `node`. Only that agent may run the instance, and only under this epoch.
     On { node: NodeId, epoch: Epoch },

@@ -36,11 +36,14 @@ pub enum Cause {
 pub struct Problem {
     pub cause: Cause,
     pub text: String,
+    /// The free and the needed capacity of a member, if it has too little. Tenants must not see these figures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity_figures: Option<String>,
 }
 
 impl Problem {
     pub fn new(cause: Cause, text: impl Into<String>) -> Self {
-        Problem { cause, text: text.into() }
+        Problem { cause, text: text.into(), capacity_figures: None }
     }
 
     pub fn other(text: impl Into<String>) -> Self {
@@ -49,8 +52,17 @@ impl Problem {
 
     /// Returns the text of several problems.
     pub fn join(problems: &[Problem]) -> String {
-        let texts: Vec<&str> = problems.iter().map(|problem| problem.text.as_str()).collect();
+        let texts: Vec<String> = problems.iter().map(Problem::to_string).collect();
         texts.join(stored_text::SEPARATOR)
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.capacity_figures {
+            Some(figures) => write!(f, "{}: {figures}", self.text),
+            None => f.write_str(&self.text),
+        }
     }
 }
 
@@ -85,6 +97,15 @@ impl Reason {
 
     pub fn problems(&self) -> Vec<Problem> {
         self.clone().into_parts().0
+    }
+
+    /// Returns the text for users who may not see the capacity of members.
+    pub fn text_without_capacity_figures(&self) -> String {
+        let (mut problems, logged_on) = self.clone().into_parts();
+        for problem in &mut problems {
+            problem.capacity_figures = None;
+        }
+        Reason::Problems { problems, logged_on }.to_string()
     }
 
     pub fn has_cause(&self, cause: Cause) -> bool {

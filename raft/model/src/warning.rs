@@ -65,6 +65,8 @@ pub enum Kind {
     /// a copy and then delete the original, so the first attempt to delete the original is refused, to prevent a loss
     /// of data. The warning's `WarningId` is the UUID of the original's volume.
     IncompleteCopy,
+    /// Level 11: the last snapshot of an instance or a storage volume with a snapshot schedule has failed.
+    SnapshotFailure,
 }
 
 impl Kind {
@@ -83,6 +85,7 @@ impl Kind {
             Kind::PoolFilling => "Storage pool filling up",
             Kind::UnknownVolumes => "Unknown storage volumes",
             Kind::BackupFailure => "Backup failure",
+            Kind::SnapshotFailure => "Snapshot failure",
             Kind::BackupUnusable => "Backup cannot be restored",
             Kind::StandbyCopy => "Standby copy missing or too old",
             Kind::Failover => "Instance offline with its member",
@@ -119,7 +122,7 @@ impl Kind {
             | Kind::FailoverMemory
             | Kind::LostDisk => LEVEL_9,
             Kind::AuditFailure | Kind::AuditRetention => LEVEL_10,
-            Kind::ExposedKey | Kind::IncompleteCopy => LEVEL_11,
+            Kind::ExposedKey | Kind::IncompleteCopy | Kind::SnapshotFailure => LEVEL_11,
             Kind::WebCertificate | Kind::TrafficLimit | Kind::DeferredChange => LEVEL_10,
         }
     }
@@ -135,6 +138,7 @@ impl Kind {
             | Kind::PoolFilling
             | Kind::BackupFailure
             | Kind::BackupUnusable
+            | Kind::SnapshotFailure
             | Kind::AuditFailure
             | Kind::ExposedKey
             | Kind::Failover => "high",
@@ -194,6 +198,7 @@ impl Cause {
             | Kind::DeferredChange
             | Kind::ExposedKey
             | Kind::IncompleteCopy
+            | Kind::SnapshotFailure
             | Kind::TrafficLimit => false,
         }
     }

@@ -176,7 +176,7 @@ proptest! {
                     let wanted = state.instances.get(id).unwrap();
                     for member in state.members.values() {
                         prop_assert!(!fits(&state, &heard, member.id, wanted, &of(member.id)), "{}", member.name);
-                        prop_assert!(reason.contains(member.name.as_str()), "{reason}");
+                        prop_assert!(reason.to_string().contains(member.name.as_str()), "{reason}");
                     }
                 }
             }
@@ -218,7 +218,7 @@ proptest! {
         match (place(&state, &heard, &request), &first) {
             (Ok(chosen), Decision::Place { node, .. }) => prop_assert_eq!(chosen, *node),
             (Err(refusal), Decision::Refuse { reason, .. }) => {
-                prop_assert_eq!(&refusal.to_string(), reason);
+                prop_assert_eq!(refusal.to_string(), reason.to_string());
                 let named: Vec<_> = refusal.reasons.iter().map(|(name, _)| name).collect();
                 let all: Vec<_> = state.members.values().map(|m| &m.name).collect();
                 prop_assert_eq!(named, all);

@@ -122,7 +122,10 @@ async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &Ope
     let (Some(instance), Some(target)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
     handle.set_progress("balance_progress", format!("Moving {} to {} ({position_text})", instance.name, target.name));
     let no_capacity_error =
-        |why: Reason| Error::Refused(format!("{}: {} can no longer accept it: {why}", instance.name, target.name));
+        |why: Reason| {
+        let subject = format!("{}: {} can no longer accept it", instance.name, target.name);
+        Error::Refused(why.to_problem(&subject).to_string())
+    };
     check_member(&view, &call.member_loads(), &Request::of(&view, instance), target.id).map_err(no_capacity_error)?;
     let move_error = |why: Error| why.to_refusal(format!("{}: {why}", instance.name));
     migrate::move_running(call, instance, target.id, handle).await.map_err(move_error)?;

@@ -28,6 +28,7 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
         }
         Kind::UnknownVolumes => ("pools", "run `basalt recover`".into()),
         Kind::BackupFailure => ("backups", "remove the cause, then run `basalt backup run TARGET NAME`".into()),
+        Kind::SnapshotFailure => ("backups", "remove the cause, then run `basalt snapshot create NAME`".into()),
         Kind::BackupUnusable => ("backups", "remove the cause, then run `basalt backup verify TARGET NAME`".into()),
         Kind::ExposedKey => ("certificates", format!("replace the key: see {}", manual::path("security.md"))),
         Kind::WebCertificate => ("certificates", format!("see {}", manual::path("web-address.md"))),

@@ -87,16 +87,16 @@ pub async fn moved(
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
 fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
     let why = match &instance.pending.move_failure {
-        Some(why) if why.has_cause(Cause::TargetRestarted) => "the agent of the target member was restarted".to_owned(),
-        Some(why) => why.to_string(),
-        None => "the move was aborted".to_owned(),
+        Some(why) if why.has_cause(Cause::TargetRestarted) => Error::Refused("the agent of the target member was restarted".into()),
+        Some(why) => Error::from(why),
+        None => Error::Refused("the move was aborted".into()),
     };
     let location_text = if is_online {
         format!("It is {} on {member}", state_word(instance))
     } else {
         format!("It stays on {member}, which is offline. {}", describe_offline_state(instance))
     };
-    Error::Refused(format!("Failed moving instance: {why}. {location_text}"))
+    why.to_refusal(format!("Failed moving instance: {why}. {location_text}"))
 }
 
 /// Returns the state of the guest that its owner has last reported.

@@ -111,12 +111,12 @@ impl Change for InstanceCommand {
             InstanceCommand::Rename { name, .. } => name.since(),
             InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
             InstanceCommand::Place { .. }
-            | InstanceCommand::RefusePlacement { .. }
             | InstanceCommand::UpdateSpec { .. }
             | InstanceCommand::SetRun { .. }
             | InstanceCommand::Forget { .. }
             | InstanceCommand::SetVolatile { .. } => 1,
             InstanceCommand::Report { report, .. } => report.required_feature_level(),
+            InstanceCommand::RefusePlacement { reason, .. } => reason.required_feature_level(),
             InstanceCommand::AbortMove { reason, .. } => reason.required_feature_level().max(2),
             InstanceCommand::Restore { .. }
             | InstanceCommand::AssignMove { .. }

@@ -42,7 +42,7 @@ pub enum InstanceCommand {
     /// The placement controller found no eligible member; `reason` lists every member and why it was rejected.
     RefusePlacement {
         id: InstanceId,
-        reason: String,
+        reason: Reason,
     },
     UpdateSpec {
         id: InstanceId,

@@ -175,7 +175,7 @@ fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, Stri
 
 fn instance_failure(instance: &Instance) -> Option<Reason> {
     match (&instance.placement, instance.current_report()) {
-        (Placement::Unplaced { refusal: Some(why) }, _) => Some(why.as_str().into()),
+        (Placement::Unplaced { refusal: Some(why) }, _) => Some(why.clone()),
         // The report of a running guest has a failure reason if part of its configuration could not be applied, but
         // also if the guest refused to stop. The second case is no warning: the user who requested the stop already got
         // the error.

@@ -27,8 +27,23 @@ pub(super) fn parse(text: &str) -> (Vec<Problem>, Option<MemberName>) {
         Some((text, member)) => (text, Some(member)),
         None => (text, None),
     };
-    let problems = text.split(SEPARATOR).map(|part| Problem::new(classify(part), part)).collect();
+    let problems = text.split(SEPARATOR).map(parse_problem).collect();
     (problems, member_with_log)
+}
+
+fn parse_problem(text: &str) -> Problem {
+    match split_capacity_figures(text) {
+        Some((shortage, figures)) => Problem { capacity_figures: Some(figures.to_owned()), ..Problem::other(shortage) },
+        None => Problem::new(classify(text), text),
+    }
+}
+
+/// Splits a text of the form `MEMBER: not enough RESOURCE: FIGURES needed` before the figures.
+fn split_capacity_figures(text: &str) -> Option<(&str, &str)> {
+    let (_, shortage) = text.split_once(": not enough ")?;
+    let (_, figures) = shortage.split_once(": ")?;
+    let summary = text.strip_suffix(figures)?.strip_suffix(": ")?;
+    figures.ends_with(" needed").then_some((summary, figures))
 }
 
 fn split_hint(text: &str) -> Option<(&str, MemberName)> {
@@ -61,6 +76,15 @@ mod tests {
         ] {
             assert_eq!(Reason::from(text).problems()[0].cause, cause, "{text}");
         }
+    }
+
+    #[test]
+    fn the_capacity_figures_in_a_refusal_of_version_0_1_0_can_be_hidden() {
+        let text = "no member can take instance web: n1: not enough memory: 0 B free of 2 GiB, 1 GiB needed; n2: offline";
+        let reason = Reason::from(text);
+        assert_eq!(reason.filter(|_| true).unwrap().to_string(), text);
+        let hidden = "no member can take instance web: n1: not enough memory; n2: offline";
+        assert_eq!(reason.text_without_capacity_figures(), hidden);
     }
 
     #[test]
