@@ -223,3 +223,10 @@ async fn a_pool_grows_on_one_member() {
     }
     assert_eq!(client.get(&second).await.ok()["config"]["size"], "10GiB");
 }
+
+#[tokio::test]
+async fn the_resources_of_a_host_include_its_load() {
+    let world = World::of(1).await;
+    let resources = world.client().get("/1.0/resources").await.ok();
+    assert!(resources["load"]["Processes"].as_u64().unwrap() > 0, "{resources}");
+}

@@ -385,3 +385,14 @@ async fn a_new_instance_shares_no_writable_disk_and_keeps_its_filters() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_failed_start_after_a_restore_says_that_the_snapshot_was_restored() {
+    let world = world().await;
+    let admin = world.client();
+    let url = "/1.0/instances/fragile1";
+    world.create("fragile1", true).await;
+    admin.done(admin.post(&format!("{url}/snapshots"), json!({"name": "s"})).await).await;
+    let message = admin.fails(admin.put(url, json!({"restore": "s"})).await).await;
+    assert!(message.starts_with("The snapshot was restored") && message.contains("no such init"), "{message}");
+}

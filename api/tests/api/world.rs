@@ -527,14 +527,16 @@ fn next_of(view: &StateView, snapshot: &Snapshot) -> Option<Command> {
 
 /// Instances called `broken…` cannot be created, `unstartable…` cannot be started, `absent-minded…` cannot be stopped,
 /// `full…` cannot be rebuilt, refreshed or restored; the creation of `stalled…` never ends; `heavy…` stay paused after a
-/// move; all others work.
+/// move; `fragile…` cannot be started after a restore; all others work.
 fn fate(instance: &Instance) -> (Phase, bool, Option<&'static str>) {
     let name = instance.name.as_str();
     let is_moved = instance.placement.owner().is_some_and(|(_, epoch)| epoch > Epoch(1));
+    let is_restored = instance.pending.last_restore.is_some();
     match instance.desired_run.intent {
         _ if name.starts_with("broken") => (Phase::Failed, false, Some("the image is corrupt")),
         _ if name.starts_with("full") && instance.pending.refresh.is_some() => (Phase::Stopped, true, Some("no space")),
         Intent::Running if name.starts_with("unstartable") => (Phase::Stopped, true, Some("no such init")),
+        Intent::Running if name.starts_with("fragile") && is_restored => (Phase::Stopped, true, Some("no such init")),
         Intent::Running if name.starts_with("heavy") && is_moved => (Phase::Frozen, true, Some("no such bridge")),
         Intent::Running => (Phase::Running, true, None),
         Intent::Frozen => (Phase::Frozen, true, None),

@@ -166,7 +166,7 @@ pub async fn restored(tasks: &TaskContext, id: InstanceId, request: u64, desired
         Some(why) => {
             Err(Error::Refused(format!("Failed restoring the root file system, which stays as it was: {why}")))
         }
-        None if desired_phase == Phase::Running && instance.pending.last_restore.is_none() => {
+        None if desired_phase == Phase::Running && instance.pending_restore().is_none() => {
             request_result.map_err(restored_not_started_error)
         }
         None => request_result,

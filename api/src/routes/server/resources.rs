@@ -1,8 +1,10 @@
 //! `/1.0/resources`: CPUs, memory and load of a member.
 
 use basalt_types::resources::{Core, Cpu, Load, Memory, Resources, Socket, Thread};
+use nix::sys::sysinfo::sysinfo;
 
 use crate::call::HttpCall;
+use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
@@ -25,6 +27,8 @@ async fn get(call: HttpCall) -> Reply {
         die: 0,
         threads: vec![Thread { id: i64::try_from(number).unwrap_or(i64::MAX), online: true, ..Thread::default() }],
     });
+    let system = sysinfo().map_err(|error| Error::Internal(format!("cannot read the load of the host: {error}")))?;
+    let (average1, average5, average15) = system.load_average();
     reply::sync(Resources {
         cpu: Cpu {
             architecture: host.kernel_architecture,
@@ -37,7 +41,8 @@ async fn get(call: HttpCall) -> Reply {
             total: host.memory_total,
             ..Memory::default()
         },
-        load: Load { average1: load.load1, ..Load::default() },
+        // LXD calls the kernel's average over 15 minutes `Average10Min`.
+        load: Load { average1, average5, average10: average15, processes: u64::from(system.process_count()) },
         ..Resources::default()
     })
 }
