@@ -5,17 +5,17 @@ import { QueryClientProvider } from "@tanstack/react-query";
 import { RouterProvider } from "@tanstack/react-router";
 import { lazy } from "react";
 import { createRoot } from "react-dom/client";
-import { followSession, queryClient } from "./api";
+import { keepSessionCurrent, queryClient } from "./api";
 import { areas } from "./pages/areas";
-import { createConsole } from "./shell/router";
+import { createConsoleRouter } from "./shell/router";
 
-const router = createConsole(
+const router = createConsoleRouter(
   areas,
   lazy(() => import("./pages/login/LoginPage")),
 );
 const root = document.getElementById("root");
 
-followSession();
+keepSessionCurrent();
 if (root)
   createRoot(root).render(
     <QueryClientProvider client={queryClient}>

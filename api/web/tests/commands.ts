@@ -9,12 +9,24 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
-import { createInstance, creationBody, INITIAL, targetOf } from "../src/actions/catalog/create.ts";
+import {
+  createInstance,
+  creationBody,
+  creationTargetOf,
+  INITIAL_CREATION_INPUT,
+} from "../src/actions/catalog/create.ts";
 import { addDevice } from "../src/actions/catalog/device.ts";
-import { type ApiRequest, commandOf, type Declared, inputOf, requestsOf, type Target } from "../src/actions/define.ts";
+import {
+  type ActionWithExample,
+  type ApiRequest,
+  commandOf,
+  initialInputOf,
+  requestsOf,
+  type Target,
+} from "../src/actions/define.ts";
 import { members, program } from "./support/cluster.ts";
 
-type Example = Declared<Target>["example"];
+type Example = ActionWithExample<Target>["example"];
 
 const openapi = JSON.parse(readFileSync("../openapi.json", "utf8"));
 const DONE = { id: "0b9a1c62-57c1-4f0e-9d3e-4c1f6f0d8a11", class: "task", status: "Success", status_code: 200 };
@@ -103,7 +115,7 @@ async function record(command: string, example: Example, count: number) {
 }
 
 /** Finds the actions among the exports of a module, and inside them. */
-function actionsIn(value: unknown, name = ""): [string, Declared<Target>][] {
+function actionsIn(value: unknown, name = ""): [string, ActionWithExample<Target>][] {
   if (typeof value !== "object" || value === null) return [];
   if ("request" in value && "command" in value) return [[name, Object(value)]];
   return Object.entries(value).flatMap(([key, inner]) => actionsIn(inner, `${name} ${key}`.trim()));
@@ -114,7 +126,7 @@ for (const file of globSync("src/actions/catalog/*.ts").sort()) {
   for (const [name, action] of actionsIn(module)) {
     test(name, async () => {
       const { example } = action;
-      const input = inputOf(action, example.target, example.input);
+      const input = initialInputOf(action, example.target, example.input);
       const [command, expected] = [commandOf(action, example.target, input), requestsOf(action, example.target, input)];
       const { sent, errors } = await record(command, example, expected.length);
       assert.equal(sent.length, expected.length, `${command}\n${errors}`);
@@ -129,10 +141,11 @@ test("a new instance with another pool or network keeps the size and the filters
   const eth0 = { type: "nic", name: "eth0", network: "basaltbr0", ...filters };
   const overridden = { root: { ...root, size: "1GiB" }, eth0: { type: "nic", network: "open" } };
   const profiles = [overridden, { root, eth0 }].map((devices) => ({ config: {}, devices }));
-  const target = targetOf("default", profiles);
-  const devicesWith = (choices: Partial<typeof INITIAL>) => creationBody(target, { ...INITIAL, ...choices }).devices;
+  const target = creationTargetOf("default", profiles);
+  const devicesWith = (choices: Partial<typeof INITIAL_CREATION_INPUT>) =>
+    creationBody(target, { ...INITIAL_CREATION_INPUT, ...choices }).devices;
 
-  const fields = createInstance.fields?.(target, INITIAL) ?? [];
+  const fields = createInstance.fields?.(target, INITIAL_CREATION_INPUT) ?? [];
   const size = fields.find((field) => field && field.name === "size");
   assert.equal(Object(size).placeholder, "9GiB (from the profiles)");
   assert.deepEqual(devicesWith({}), {});
@@ -141,15 +154,15 @@ test("a new instance with another pool or network keeps the size and the filters
   assert.deepEqual(devicesWith({ network: "lan" }), { eth0: { ...eth0, network: "lan" } });
 
   const unmanaged = { eth0: { type: "nic", nictype: "bridged", parent: "br0", ...filters } };
-  const onBridge = targetOf("default", [{ config: {}, devices: unmanaged }]);
-  assert.deepEqual(creationBody(onBridge, { ...INITIAL, network: "lan" }).devices, {
+  const onBridge = creationTargetOf("default", [{ config: {}, devices: unmanaged }]);
+  assert.deepEqual(creationBody(onBridge, { ...INITIAL_CREATION_INPUT, network: "lan" }).devices, {
     eth0: { ...eth0, network: "lan" },
   });
 });
 
 test("a new device does not replace one that somebody has added meanwhile", () => {
   const { target, input } = addDevice.example;
-  const [added] = requestsOf(addDevice, target, inputOf(addDevice, target, input));
+  const [added] = requestsOf(addDevice, target, initialInputOf(addDevice, target, input));
   const filtered = { type: "nic", network: "lan", "security.ipv4_filtering": "true" };
   const revise = (devices: object) => added?.revise?.(Object({ devices }));
   assert.deepEqual(revise({ other: filtered }), { devices: { lan: { type: "nic", network: "lan" } } });

@@ -3,7 +3,7 @@
 import { useState } from "react";
 import { Button, Command, Copyable, Dialog, Notice, Progress, Text, TextField, withoutFalsy } from "../ui";
 import { cancelOperation } from "./catalog/operation";
-import { type Confirmation, commandOf, inputOf, type Target } from "./define";
+import { type Confirmation, commandOf, initialInputOf, type Target } from "./define";
 import { Fields } from "./Fields";
 import { type OfferedAction, type ShownPlan, startAction, titleOf, useAvailability, useRun } from "./run";
 
@@ -54,7 +54,7 @@ export function ActionDialog<T extends Target>({
   target: T;
   onClose: () => void;
 }) {
-  const [input, setInput] = useState(() => inputOf(action, target, action.preset));
+  const [input, setInput] = useState(() => initialInputOf(action, target, action.preset));
   // An action's preview shows a plan of what the server would do. The preview can report a reason why the action must
   // not run, and the plan's choices, such as a member, override the form values.
   const [previewBlockReason, setPreviewBlockReason] = useState<string>();

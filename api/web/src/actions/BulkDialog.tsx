@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "react";
 import { hasStatus, refreshQueries } from "../api";
 import { Button, Command, count, Dialog, messageOf, notify, Status, Table, type Tone, withoutFalsy } from "../ui";
 import { Consequences, useTypedConfirmation } from "./ActionDialog";
-import { type Action, commandOf, type Input, inputOf, type Target } from "./define";
+import { type Action, commandOf, type Input, initialInputOf, type Target } from "./define";
 import { Fields } from "./Fields";
 import { execute, type OfferedAction, useAvailability } from "./run";
 
@@ -36,7 +36,7 @@ async function runAll<T>(action: Action<T>, rows: Row<T>[], input: Input, isStop
     if (isStopped()) return void Object.assign(row, { result: "Not started" });
     Object.assign(row, { tone: "busy", result: "Running" });
     try {
-      await execute(action, row.target, inputOf(action, row.target, input), { onOperation: onAccepted });
+      await execute(action, row.target, initialInputOf(action, row.target, input), { onOperation: onAccepted });
       Object.assign(row, { tone: "good", result: "Done" });
     } catch (error) {
       const shouldRetry = hasStatus(error, HTTP_TOO_MANY_REQUESTS);
@@ -126,7 +126,7 @@ export function BulkDialog<T extends Target>({
   const { rows, eligibleRows, phase, run, stop } = useBulk(action, targets);
   // Only the fields that the user changes apply to all targets. The others keep each target's initial value.
   const [changes, setChanges] = useState<Input>({});
-  const inputFor = (target: T) => inputOf(action, target, changes);
+  const inputFor = (target: T) => initialInputOf(action, target, changes);
   const firstTarget = eligibleRows[0]?.target;
   const confirmations = withoutFalsy(eligibleRows.map(({ target }) => action.confirm?.(target, inputFor(target))));
   // Show the warning text of the first target, with the data that would be `lost` on any of the targets.
@@ -143,7 +143,7 @@ export function BulkDialog<T extends Target>({
     ? (availability(action, firstTarget).blocked ?? typedConfirmation.disabledReason)
     : "It applies to none of these";
   const changeInput = (input: Input) => {
-    const initialInput = firstTarget && inputOf(action, firstTarget);
+    const initialInput = firstTarget && initialInputOf(action, firstTarget);
     setChanges(Object.fromEntries(Object.entries(input).filter(([name, value]) => value !== initialInput?.[name])));
   };
   const buttons = (

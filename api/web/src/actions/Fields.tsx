@@ -14,7 +14,7 @@ import {
   withoutFalsy,
 } from "../ui";
 import type { Field, Input, OptionSource, Value } from "./define";
-import { fieldOf } from "./errors";
+import { fieldNamedInError } from "./errors";
 
 const KeyList = lazy(async () => ({ default: (await import("./editor/KeyList")).KeyList }));
 
@@ -34,7 +34,7 @@ export function Fields<I extends Input>({ input, onChange, error, focus = true, 
   const fields = withoutFalsy(props.fields).filter(({ need }) => !need || can(need));
   // The names by which a server error can refer to a field: its `key` or name, and for a map also the keys in the map.
   const errorKeysOf = ({ name, key }: Field) => [key ?? name, ...(isMap(input[name]) ? Object.keys(input[name]) : [])];
-  const failedKey = fieldOf(error, fields.flatMap(errorKeysOf));
+  const failedKey = fieldNamedInError(error, fields.flatMap(errorKeysOf));
   return (
     <>
       <div className="fields">

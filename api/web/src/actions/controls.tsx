@@ -1,5 +1,5 @@
 // The buttons and menus that start actions, and the component that renders their dialogs. An action is something that a
-// user can do to an object, its target, such as stopping an instance. `inputOf` returns the action's initial form
+// user can do to an object, its target, such as stopping an instance. `initialInputOf` returns the action's initial form
 // values, and `commandOf` the equivalent `basalt` command. `blocked` is the reason why an action cannot run at present.
 import { Ellipsis, Terminal } from "lucide-react";
 import type { ReactNode } from "react";
@@ -18,7 +18,7 @@ import {
 } from "../ui";
 import { ActionDialog, SecretDialog } from "./ActionDialog";
 import { BulkDialog } from "./BulkDialog";
-import { commandOf, inputOf, type Target } from "./define";
+import { commandOf, initialInputOf, type Target } from "./define";
 import {
   dialogStore,
   needsDialog,
@@ -64,7 +64,9 @@ export function ActionButton<T extends Target>({
       >
         {!iconOnly && (children ?? action.label)}
       </Button>
-      {withCommand && <Command text={commandOf(action, target, inputOf(action, target, action.example?.input))} />}
+      {withCommand && (
+        <Command text={commandOf(action, target, initialInputOf(action, target, action.example?.input))} />
+      )}
     </>
   );
 }
@@ -125,7 +127,7 @@ function ActionItems<T extends Target>({ actions, target }: { actions: OfferedAc
       <MenuSeparator />
       <Submenu label="Copy command" icon={Terminal}>
         {[...safeActions, ...dangerousActions].map((action) => {
-          const text = commandOf(action, target, inputOf(action, target, action.preset));
+          const text = commandOf(action, target, initialInputOf(action, target, action.preset));
           return (
             <MenuItem
               key={action.label}

@@ -125,7 +125,7 @@ export interface Action<T, I extends Input = Input, R = unknown> {
  * An action with an example. A test runs the example's command, and checks that it sends the same requests as the
  * action.
  */
-export type Declared<T, I extends Input = Input, R = unknown> = Action<T, I, R> & {
+export type ActionWithExample<T, I extends Input = Input, R = unknown> = Action<T, I, R> & {
   example: {
     target: T;
     input?: Partial<NoInfer<I>>;
@@ -156,8 +156,8 @@ type WidenedInput<I extends Input> = {
 export function actionsOn<T extends Target>() {
   // Without the cast, a field with the initial value `false` would have the literal type `false`.
   return <I extends Input = Record<never, Value>, R = unknown>(
-    action: Omit<Declared<T, WidenedInput<I>, R>, "initial"> & { initial?: (target: T) => I },
-  ) => action as Declared<T, WidenedInput<I>, R>;
+    action: Omit<ActionWithExample<T, WidenedInput<I>, R>, "initial"> & { initial?: (target: T) => I },
+  ) => action as ActionWithExample<T, WidenedInput<I>, R>;
 }
 
 /**
@@ -178,7 +178,7 @@ export function withoutEmptyValues(config: Record<string, string>): Record<strin
 }
 
 /** Returns the action's initial form values with `overrides` applied. */
-export function inputOf<T>(action: Action<T>, target: T, overrides?: Partial<Input>): Input {
+export function initialInputOf<T>(action: Action<T>, target: T, overrides?: Partial<Input>): Input {
   return Object.assign({}, action.initial?.(target), overrides);
 }
 
@@ -214,13 +214,20 @@ export function quote(word: string): string {
 }
 
 /** A command line for `basalt` with these arguments. */
-export function shell(args: readonly string[], stdin?: string): string {
+export function basaltCommandLine(args: readonly string[], stdin?: string): string {
   const line = ["basalt", ...args].map(quote).join(" ");
   return stdin === undefined ? line : `printf %s ${quote(stdin)} | ${line}`;
 }
 
 /** Returns the shell command line that is equivalent to the action. */
-export function commandOf<T extends Target>(action: Action<T>, target: T, input = inputOf(action, target)): string {
-  const earlierCommands = earlierArgumentsOf(action, target, input).map((args) => shell(args));
-  return [...earlierCommands, shell(argumentsOf(action, target, input), action.stdin?.(target, input))].join(" &&\n");
+export function commandOf<T extends Target>(
+  action: Action<T>,
+  target: T,
+  input = initialInputOf(action, target),
+): string {
+  const earlierCommands = earlierArgumentsOf(action, target, input).map((args) => basaltCommandLine(args));
+  return [
+    ...earlierCommands,
+    basaltCommandLine(argumentsOf(action, target, input), action.stdin?.(target, input)),
+  ].join(" &&\n");
 }

@@ -5,7 +5,7 @@ import { messageOf } from "../ui";
  * Returns the form field among `names` that an error is about. The server writes `field: reason`, with a prefix for
  * nested fields, as in `config.field: reason`. If several names match, the longest is chosen.
  */
-export function fieldOf(error: unknown, names: readonly string[]): string | undefined {
+export function fieldNamedInError(error: unknown, names: readonly string[]): string | undefined {
   if (!error) return undefined;
   const message = messageOf(error);
   // The field is named in one of the first two segments of the message, but not in the last, which is the reason.

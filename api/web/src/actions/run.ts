@@ -2,10 +2,18 @@
 // An action is a change that the user can request, such as stopping an instance. Its target is the object that it
 // applies to, and its input is the values of its form.
 import { type FunctionComponent, useEffect, useRef, useState } from "react";
-import { type Observer, type Operation, perform, recheckSession, refreshQueries, useAccess, useReadOnly } from "../api";
+import {
+  type Observer,
+  type Operation,
+  perform,
+  recheckSession,
+  refreshQueries,
+  useAccess,
+  useReadOnlyReason,
+} from "../api";
 import { createStore } from "../store";
 import { messageOf, navigate, notify } from "../ui";
-import { type Action, type Input, inputOf, requestsOf, type Target } from "./define";
+import { type Action, type Input, initialInputOf, requestsOf, type Target } from "./define";
 
 /** The properties of a preview, a component that shows in the dialog what the action would do. */
 export interface PreviewProps<T, I = Input> {
@@ -51,7 +59,7 @@ export function withPreview<T, I extends Input, R>(
  */
 export function useAvailability() {
   const { can, hasExtension } = useAccess();
-  const readOnly = useReadOnly();
+  const readOnly = useReadOnlyReason();
   return <T extends Target>(action: Action<T>, target: T) => {
     const isPermitted =
       (action.need === "nothing" || can(action.need, target.project)) &&
@@ -147,7 +155,7 @@ export function needsDialog<T>(action: OfferedAction<T>): boolean {
 /** Opens the action's dialog, or runs the action at once if it needs no dialog. */
 export function startAction<T extends Target>(action: OfferedAction<T>, target: T) {
   if (needsDialog(action)) return openDialog(action, [target]);
-  const input = inputOf(action, target, action.preset);
+  const input = initialInputOf(action, target, action.preset);
   const page = location.pathname;
   execute(action, target, input).then(
     (result) => reportSuccess(action, target, input, result, () => location.pathname === page),

@@ -1,6 +1,6 @@
 // Sends requests to the API, and turns its responses into data or into an `ApiError`.
 import { createStore } from "../store";
-import { connection, observe } from "./connection";
+import { connection, recordConnectionState } from "./connection";
 import type { ApiRequest, Editable } from "./request";
 import type { ErrorCause, Operation } from "./types";
 
@@ -28,10 +28,10 @@ export function hasStatus(error: unknown, ...statuses: number[]): boolean {
  * The key in `localStorage` of the "proof", a secret of the login session that is sent with each request. The session's
  * other secret is a cookie that scripts cannot read.
  */
-export const PROOF = "basalt.proof";
+export const PROOF_STORAGE_KEY = "basalt.proof";
 
 /** Counts the responses with status 401 or 403. Each suggests that the login session has ended or has lost rights. */
-export const doubts = createStore(0);
+export const refusedRequestCount = createStore(0);
 
 /** Parses JSON from the server. The result is assumed to have the type `T`, and is not validated. */
 export function decode<T>(text: string): T {
@@ -54,7 +54,7 @@ export interface Answer<T> {
 }
 
 export function headersOf({ body, headers }: ApiRequest): Record<string, string> {
-  const proof = localStorage.getItem(PROOF);
+  const proof = localStorage.getItem(PROOF_STORAGE_KEY);
   const type = body instanceof Blob ? "application/octet-stream" : "application/json";
   // A browser sends each character of a header as one byte, and the server expects UTF-8.
   const toUtf8Bytes = (text: string) => String.fromCharCode(...new TextEncoder().encode(text));
@@ -63,14 +63,14 @@ export function headersOf({ body, headers }: ApiRequest): Record<string, string>
 }
 
 /** Parses the body of a response, and throws an `ApiError` if the request has failed. */
-export function unwrap<T>(status: number, text: string, etag = ""): Answer<T> {
+export function parseResponse<T>(status: number, text: string, etag = ""): Answer<T> {
   let envelope: Envelope<T>;
   try {
     envelope = decode(text);
   } catch {
     throw new ApiError(`The answer (HTTP ${status}) is not from the API: check any proxy in front of it`, status);
   }
-  if (status === 401 || status === 403) doubts.set(doubts.get() + 1);
+  if (status === 401 || status === 403) refusedRequestCount.set(refusedRequestCount.get() + 1);
   if (status >= 400) throw new ApiError(envelope.error || `HTTP ${status}`, status, envelope.error_cause);
   return { data: envelope.metadata, etag, operation: envelope.type === "async" ? envelope.metadata : undefined };
 }
@@ -90,15 +90,15 @@ export async function fetchRaw(request: ApiRequest, signal?: AbortSignal): Promi
   });
   // This header means that the member's data may be out of date. Only the change from "live" to "stale" is recorded
   // here. All other changes come from the websocket that watches the instances, which also reports a lost quorum.
-  if (response.headers.has("x-basalt-stale") && connection.get().state === "live") observe("stale");
-  if (!response.ok) unwrap(response.status, await response.text());
+  if (response.headers.has("x-basalt-stale") && connection.get().state === "live") recordConnectionState("stale");
+  if (!response.ok) parseResponse(response.status, await response.text());
   return response;
 }
 
 /** Sends a request. If the request starts an operation, this does not wait for its end; use `perform` for that. */
 export async function send<T>(request: ApiRequest<T>, signal?: AbortSignal): Promise<Answer<T>> {
   const response = await fetchRaw(request, signal);
-  return unwrap(response.status, await response.text(), response.headers.get("etag") ?? "");
+  return parseResponse(response.status, await response.text(), response.headers.get("etag") ?? "");
 }
 
 /** The maximum number of attempts at a read-modify-write while other clients keep changing the object. */

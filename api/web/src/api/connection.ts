@@ -19,7 +19,7 @@ let currentAt: number | undefined;
 /**
  * Records the state that a response, or a missing response, indicates. `ageSeconds` is the age of the member's data.
  */
-export function observe(state: Connection["state"], ageSeconds?: number | null) {
+export function recordConnectionState(state: Connection["state"], ageSeconds?: number | null) {
   if (state === "live" || typeof ageSeconds === "number") currentAt = Date.now() - (ageSeconds ?? 0) * 1000;
   if (state !== connection.get().state) connection.set({ state, currentAt });
 }
@@ -34,6 +34,6 @@ const READ_ONLY_REASONS = {
 export const useConnection = connection.useValue;
 
 /** Returns the reason why changes are impossible at the moment, or `undefined` if they are possible. */
-export function useReadOnly(): string | undefined {
+export function useReadOnlyReason(): string | undefined {
   return connection.useSelect(({ state }) => READ_ONLY_REASONS[state]);
 }

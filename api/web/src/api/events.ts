@@ -1,5 +1,5 @@
 // Follows the server's event stream, and refreshes the queries that an event affects.
-import { reconcile, record } from "./operations";
+import { reconcileOperations, recordOperation } from "./operations";
 import { refreshQueries } from "./queries";
 import { recheckSession } from "./session";
 import { listen } from "./socket";
@@ -58,14 +58,14 @@ export function followEvents(): () => void {
   let mayHaveMissedEvents = false;
   return listen<Schema<"Event">>("/1.0/events?all-projects=true&type=operation,lifecycle", {
     onOpen() {
-      reconcile();
+      reconcileOperations();
       if (mayHaveMissedEvents) refreshQueries();
     },
     onBreak() {
       mayHaveMissedEvents = true;
     },
     onMessage(event) {
-      if (event.type === "operation") record(event.metadata);
+      if (event.type === "operation") recordOperation(event.metadata);
       if (event.type !== "lifecycle" || READ_EVENTS.test(event.metadata.action)) return;
       if (changedUrls.size === 0) setTimeout(flush, BATCH_DELAY_MS);
       // The source of a lifecycle event is the URL of the changed object.

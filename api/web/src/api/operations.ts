@@ -37,7 +37,7 @@ export function progressOf({ metadata }: Operation): string {
 }
 
 /** Records the latest state of an operation, and notifies the waiting caller and the components. */
-export function record(operation: Operation) {
+export function recordOperation(operation: Operation) {
   const old = knownOperations.get(operation.id);
   if (old && hasEnded(old)) return;
   knownOperations.set(operation.id, operation);
@@ -60,7 +60,7 @@ function schedulePoll() {
       [...knownOperations.values()].some(
         (operation) => !hasEnded(operation) && (operation.class === "task" || waiters.has(operation.id)),
       );
-    if (needsPolling()) await reconcile();
+    if (needsPolling()) await reconcileOperations();
     isPollScheduled = false;
     if (needsPolling()) schedulePoll();
   }, POLL_INTERVAL_MS);
@@ -70,7 +70,7 @@ function schedulePoll() {
  * Fetches the operations from the server, in case events about their start or end were missed. After a failure, the
  * next call tries again.
  */
-export async function reconcile() {
+export async function reconcileOperations() {
   const unlistedOperations = new Map([...knownOperations].filter(([, operation]) => !hasEnded(operation)));
   const listRequest: ApiRequest<Record<string, Operation[]>> = {
     method: "get",
@@ -79,23 +79,23 @@ export async function reconcile() {
   const answer = await send(listRequest).catch(() => undefined);
   for (const operation of Object.values(answer?.data ?? {}).flat()) {
     unlistedOperations.delete(operation.id);
-    record(operation);
+    recordOperation(operation);
   }
   for (const [id, operation] of unlistedOperations) {
     try {
-      record((await send(request("get", "/1.0/operations/{id}", { id }))).data);
+      recordOperation((await send(request("get", "/1.0/operations/{id}", { id }))).data);
     } catch (error) {
       if (!hasStatus(error, 403, 404)) return;
       const err =
         "The server no longer knows this operation, so its result is unknown: check the object before you repeat it";
-      record({ ...operation, status_code: 400, err });
+      recordOperation({ ...operation, status_code: 400, err });
     }
   }
 }
 
 /** Resolves when the operation has succeeded, and rejects with its error otherwise. */
-export function finished(started: Operation, onProgress?: (text: string) => void): Promise<Operation> {
-  record(started);
+export function waitForOperation(started: Operation, onProgress?: (text: string) => void): Promise<Operation> {
+  recordOperation(started);
   return new Promise((resolve, reject) => {
     const update = (operation: Operation) => {
       if (!hasEnded(operation)) return onProgress?.(progressOf(operation));
@@ -130,5 +130,5 @@ export async function perform<T>(
     : sendChange(change));
   if (operation?.class !== "task") return data;
   onOperation?.(operation);
-  return Object.assign({}, data, await finished(operation, onProgress));
+  return Object.assign({}, data, await waitForOperation(operation, onProgress));
 }

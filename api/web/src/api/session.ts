@@ -1,7 +1,7 @@
 // The current identity, its permissions, and the server's capabilities. A login has two secrets: a cookie, and a
 // "proof", which is kept in local storage and sent with each request.
 import { createStore } from "../store";
-import { doubts, hasStatus, PROOF, send } from "./client";
+import { hasStatus, PROOF_STORAGE_KEY, refusedRequestCount, send } from "./client";
 
 import { refreshQueries } from "./queries";
 import { type Result, request } from "./request";
@@ -56,35 +56,35 @@ export function recheckSession(): Promise<void> {
 }
 
 /** Starts to keep the session current. */
-export function followSession() {
+export function keepSessionCurrent() {
   let lastRefusalAt = 0;
-  // `doubts` counts refused requests. A refusal may mean that the login has ended, so it triggers a check. The check
+  // `refusedRequestCount` counts refused requests. A refusal may mean that the login has ended, so it triggers a check. The check
   // itself may be refused, which must not trigger another check at once.
-  doubts.subscribe(() => {
+  refusedRequestCount.subscribe(() => {
     if (Date.now() - lastRefusalAt > 500) recheckSession();
     lastRefusalAt = Date.now();
   });
   // Another tab has logged in or out.
-  window.addEventListener("storage", ({ key }) => key === PROOF && recheckSession());
+  window.addEventListener("storage", ({ key }) => key === PROOF_STORAGE_KEY && recheckSession());
   window.addEventListener("focus", recheckSession);
   setInterval(recheckSession, 30_000);
   recheckSession();
 }
 
 export function storeProof(proof: string) {
-  localStorage.setItem(PROOF, proof);
+  localStorage.setItem(PROOF_STORAGE_KEY, proof);
 }
 
 /** Whether the identity comes from a login, which can be ended, and not from a client certificate. */
 export function hasLogin(): boolean {
-  return localStorage.getItem(PROOF) !== null;
+  return localStorage.getItem(PROOF_STORAGE_KEY) !== null;
 }
 
 export async function logOut() {
   await send(request("delete", "/1.0/auth/logins/{id}", { id: "current" })).catch((error) => {
     if (!hasStatus(error, 401)) throw error;
   });
-  localStorage.removeItem(PROOF);
+  localStorage.removeItem(PROOF_STORAGE_KEY);
 }
 
 /** What the identity may do, and what the server offers. */

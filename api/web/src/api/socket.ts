@@ -1,14 +1,14 @@
 // Websockets to the API. A login session has two secrets: a cookie, and the "proof", which other requests send in a
 // header. A browser cannot set the headers of a websocket, so here the proof is sent as a subprotocol.
-import { decode, PROOF } from "./client";
+import { decode, PROOF_STORAGE_KEY } from "./client";
 
 const CONNECT_TIMEOUT_MS = 15_000;
 const MIN_RETRY_DELAY_MS = 250;
 const MAX_RETRY_DELAY_MS = 3000;
 
 /** The URL and the subprotocols of a websocket of the API, for a library that opens it. */
-export function socketTarget(url: string) {
-  const proof = localStorage.getItem(PROOF);
+export function socketUrlAndProtocols(url: string) {
+  const proof = localStorage.getItem(PROOF_STORAGE_KEY);
   return {
     url: location.origin.replace(/^http/, "ws") + url,
     protocols: proof ? ["basalt", `basalt.proof.${proof}`] : ["basalt"],
@@ -16,7 +16,7 @@ export function socketTarget(url: string) {
 }
 
 export function openSocket(path: string): WebSocket {
-  const { url, protocols } = socketTarget(path);
+  const { url, protocols } = socketUrlAndProtocols(path);
   const socket = new WebSocket(url, protocols);
   socket.binaryType = "arraybuffer";
   return socket;

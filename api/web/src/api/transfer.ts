@@ -1,5 +1,5 @@
 // File uploads and downloads.
-import { type Answer, ApiError, fetchRaw, headersOf, send, unwrap } from "./client";
+import { type Answer, ApiError, fetchRaw, headersOf, parseResponse, send } from "./client";
 
 import { type ApiRequest, request } from "./request";
 
@@ -23,8 +23,8 @@ export async function upload<T>(
   }).finally(() => window.removeEventListener("beforeunload", confirmUnload));
   if (transfer.status === 0)
     throw new ApiError(signal?.aborted ? "The upload was cancelled" : "The upload was interrupted: try again");
-  // `unwrap` parses the API's response envelope, and throws if the envelope reports an error.
-  return unwrap(transfer.status, transfer.responseText);
+  // `parseResponse` parses the API's response envelope, and throws if the envelope reports an error.
+  return parseResponse(transfer.status, transfer.responseText);
 }
 
 /**

@@ -1,6 +1,6 @@
 // A table of all instances, kept current by the server's `/1.0/instance-watch` stream.
 import { createStore } from "../store";
-import { connection, observe } from "./connection";
+import { connection, recordConnectionState } from "./connection";
 import { refreshQueries } from "./queries";
 import { recheckSession } from "./session";
 import { listen } from "./socket";
@@ -23,7 +23,7 @@ export function useInstance(project: string, name: string): InstanceRow | undefi
 function handleMessage(message: Schema<"WatchMessage">) {
   const hasRecovered = connection.get().state !== "live" && message.quorum && !message.stale;
   // `stale`: the member's data may be outdated. `contact_age`: the seconds since the member last heard from a leader.
-  observe(!message.quorum ? "no-quorum" : message.stale ? "stale" : "live", message.contact_age);
+  recordConnectionState(!message.quorum ? "no-quorum" : message.stale ? "stale" : "live", message.contact_age);
   if (hasRecovered) refreshQueries();
   if (message.type === "heartbeat") return;
   if (message.type === "snapshot") rows.clear();
@@ -52,13 +52,13 @@ export function followInstances(): () => void {
     onBreak(failures) {
       // `failures` counts the failed attempts to reconnect. The first break does not count as a lost connection,
       // because the server also closes the stream when the user's rights change, and reconnecting then succeeds.
-      if (failures > 0) observe("lost");
+      if (failures > 0) recordConnectionState("lost");
       recheckSession();
     },
   });
   return () => {
     stop();
     // Resets the connection state, which the stream does not update any more.
-    observe("live");
+    recordConnectionState("live");
   };
 }

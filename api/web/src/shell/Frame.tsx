@@ -2,7 +2,7 @@
 import { useLocation } from "@tanstack/react-router";
 import { Menu, PanelLeftClose, PanelLeftOpen, Search } from "lucide-react";
 import { type ReactNode, useState } from "react";
-import { useAccess, useConnection, useReadOnly } from "../api";
+import { useAccess, useConnection, useReadOnlyReason } from "../api";
 import { BASE_PATH, Button, classes, duration, Link, Notice, useNow, useShortcut } from "../ui";
 import { type Area, meetsRequirements, type NavEntry, SECTIONS } from "./area";
 import { Logo } from "./Logo";
@@ -125,7 +125,7 @@ function SideBar({
 
 function ConnectionBanner() {
   const { state, currentAt: lastUpToDateAt } = useConnection();
-  const readOnlyReason = useReadOnly();
+  const readOnlyReason = useReadOnlyReason();
   const now = useNow();
   if (!readOnlyReason) return null;
   const ageText = lastUpToDateAt ? `is ${duration(Math.max(1, (now - lastUpToDateAt) / 1000))} old` : "may be old";

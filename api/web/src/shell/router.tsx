@@ -51,7 +51,7 @@ function startPage(areas: Area[]): ComponentType {
   };
 }
 
-export function createConsole(areas: Area[], Login: LoginPage) {
+export function createConsoleRouter(areas: Area[], Login: LoginPage) {
   const root = createRootRoute({
     component: () => (
       <Session Login={Login}>

@@ -2,7 +2,7 @@ import type { LucideIcon } from "lucide-react";
 import type { ReactNode } from "react";
 import { Button as AriaButton, Tooltip, TooltipTrigger } from "react-aria-components";
 import { Link } from "./location";
-import { classes, escapeNode } from "./Text";
+import { classes, escapeInvisibleInNode } from "./Text";
 
 export interface ButtonProps {
   children?: ReactNode;
@@ -23,11 +23,11 @@ export interface ButtonProps {
 
 export function Button({ children, icon: Icon, label, variant, compact, disabled, submit, to, ...rest }: ButtonProps) {
   const className = classes("button", variant, compact && "compact", !children && "icon", rest.className);
-  // `escapeNode` escapes the invisible characters in the strings of a React node.
+  // `escapeInvisibleInNode` escapes the invisible characters in the strings of a React node.
   const content = (
     <>
       {Icon && <Icon />}
-      {escapeNode(children)}
+      {escapeInvisibleInNode(children)}
     </>
   );
   if (to && !disabled)
@@ -50,7 +50,7 @@ export function Button({ children, icon: Icon, label, variant, compact, disabled
         {content}
       </AriaButton>
       <Tooltip className="tooltip" offset={6}>
-        {escapeNode(hint)}
+        {escapeInvisibleInNode(hint)}
       </Tooltip>
     </TooltipTrigger>
   );

@@ -2,7 +2,7 @@ import { X } from "lucide-react";
 import type { ReactNode } from "react";
 import { Dialog as AriaDialog, Heading, Modal, ModalOverlay } from "react-aria-components";
 import { Button } from "./Button";
-import { classes, escapeNode } from "./Text";
+import { classes, escapeInvisibleInNode } from "./Text";
 
 interface DialogProps {
   title: string;
@@ -25,7 +25,7 @@ export function Dialog({ title, children, onClose, onSubmit, buttons, foot, wide
   const content = (
     <>
       <div className="dialog-head">
-        <Heading slot="title">{escapeNode(title)}</Heading>
+        <Heading slot="title">{escapeInvisibleInNode(title)}</Heading>
         {onClose && <Button icon={X} label="Close dialog" variant="quiet" onPress={onClose} />}
       </div>
       <div className="dialog-body stack">{children}</div>

@@ -1,4 +1,4 @@
-// Notices, empty and loading states, and notifications. Their text passes through `escapeNode`, which replaces
+// Notices, empty and loading states, and notifications. Their text passes through `escapeInvisibleInNode`, which replaces
 // invisible characters with visible escapes.
 import { CircleAlert, CircleCheck, Info, type LucideIcon, TriangleAlert, X } from "lucide-react";
 import type { ReactNode } from "react";
@@ -6,7 +6,7 @@ import { createStore } from "../store";
 import { Button } from "./Button";
 import { messageOf } from "./format";
 import { withManualLinks } from "./manual-links";
-import { escapeNode, revealInDialog } from "./Text";
+import { escapeInvisibleInNode, revealInDialog } from "./Text";
 
 const ICONS = { good: CircleCheck, info: Info, warning: TriangleAlert, bad: CircleAlert };
 const SUCCESS_VISIBLE_MS = 4000;
@@ -33,8 +33,8 @@ export function Notice({ tone = "info", title, children, action, onDismiss }: No
     >
       <Icon />
       <div className="grow">
-        {title && <strong>{escapeNode(title)}</strong>}
-        {withManualLinks(escapeNode(children, keepsLineBreaks))}
+        {title && <strong>{escapeInvisibleInNode(title)}</strong>}
+        {withManualLinks(escapeInvisibleInNode(children, keepsLineBreaks))}
       </div>
       {action}
       {onDismiss && <Button icon={X} label="Dismiss" variant="quiet" compact onPress={onDismiss} />}
@@ -67,8 +67,8 @@ export function Empty({
     <div className="empty">
       {Icon && <Icon />}
       <div className="stack tight">
-        <strong>{escapeNode(title)}</strong>
-        {children && <p>{escapeNode(children)}</p>}
+        <strong>{escapeInvisibleInNode(title)}</strong>
+        {children && <p>{escapeInvisibleInNode(children)}</p>}
       </div>
       {action}
     </div>

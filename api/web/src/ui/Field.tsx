@@ -1,13 +1,13 @@
 // Form controls with labels, help texts and error messages.
 //
-// `escapeInvisible` (for a string) and `escapeNode` (for a React node) replace control and bidirectional characters
+// `escapeInvisible` (for a string) and `escapeInvisibleInNode` (for a React node) replace control and bidirectional characters
 // with escapes. `classes` joins its non-empty arguments with spaces. `revealInDialog` scrolls an element of a dialog
 // into view.
 import { ChevronDown, Search } from "lucide-react";
 import { type ReactNode, type Ref, useId } from "react";
 import { ToggleButton, ToggleButtonGroup } from "react-aria-components";
 import { escapeInvisible } from "./format";
-import { classes, escapeNode, revealInDialog } from "./Text";
+import { classes, escapeInvisibleInNode, revealInDialog } from "./Text";
 
 export interface FieldProps<V> {
   label: string;
@@ -49,7 +49,7 @@ function useField<V>({ label, hideLabel, help, error, required, disabled, autoFo
         )}
         {help && (
           <p id={`${id}-help`} className="field-help">
-            {escapeNode(help)}
+            {escapeInvisibleInNode(help)}
           </p>
         )}
       </>

@@ -1,4 +1,4 @@
-// Drop-down menus. Their texts may come from users, so `escapeInvisible` (for strings) and `escapeNode` (for React
+// Drop-down menus. Their texts may come from users, so `escapeInvisible` (for strings) and `escapeInvisibleInNode` (for React
 // nodes) replace control and bidirectional characters with visible escapes.
 import { Check, ChevronRight, type LucideIcon } from "lucide-react";
 import type { ReactNode } from "react";
@@ -11,7 +11,7 @@ import {
   SubmenuTrigger,
 } from "react-aria-components";
 import { escapeInvisible } from "./format";
-import { classes, escapeNode } from "./Text";
+import { classes, escapeInvisibleInNode } from "./Text";
 
 /** A menu under `trigger`, which is a `Button`. The items are rendered only while it is open. */
 export function Menu({ trigger, children }: { trigger: ReactNode; children: ReactNode }) {
@@ -50,7 +50,7 @@ export function MenuItem({ label, icon: Icon, detail, danger, checked, disabled,
           {Icon && <Icon />}
           <span className="grow">
             {escapeInvisible(label)}
-            {note && <small>{escapeNode(note)}</small>}
+            {note && <small>{escapeInvisibleInNode(note)}</small>}
           </span>
           {checked && <Check role="img" aria-label="chosen" />}
           {hasSubmenu && <ChevronRight />}

@@ -1,5 +1,5 @@
 // The building blocks of a page's layout. Text may come from users or guests, so `escapeInvisible` (for a string) and
-// `escapeNode` (for a React node) replace its control and bidirectional characters with visible escapes.
+// `escapeInvisibleInNode` (for a React node) replace its control and bidirectional characters with visible escapes.
 import { Fragment, type ReactNode, Suspense, useEffect, useRef } from "react";
 import { Tabs as AriaTabs, Tab, TabList, TabPanel } from "react-aria-components";
 import { Skeleton } from "./Feedback";
@@ -7,7 +7,7 @@ import { escapeInvisible } from "./format";
 import { href } from "./href";
 import { currentPath, Link, navigate, useSearchParam } from "./location";
 import { Badge } from "./Status";
-import { classes, escapeNode, None } from "./Text";
+import { classes, escapeInvisibleInNode, None } from "./Text";
 
 /** An entry of a list that may be left out with `condition && entry`. */
 export type Maybe<T> = T | false | null | undefined | "";
@@ -51,7 +51,7 @@ export function Page({ title, crumbs, status, description, actions, children }: 
             <h1>{escapeInvisible(title)}</h1>
             {status}
           </div>
-          {description && <p className="muted">{escapeNode(description)}</p>}
+          {description && <p className="muted">{escapeInvisibleInNode(description)}</p>}
         </div>
         {actions && <div className="row wrap">{actions}</div>}
       </div>
@@ -133,7 +133,7 @@ export function Facts({ items, mono }: { items: Maybe<readonly [string, ReactNod
       {withoutFalsy(items).map(([name, value]) => (
         <Fragment key={name}>
           <dt>{escapeInvisible(name)}</dt>
-          <dd>{value || value === 0 ? escapeNode(value) : <None />}</dd>
+          <dd>{value || value === 0 ? escapeInvisibleInNode(value) : <None />}</dd>
         </Fragment>
       ))}
     </dl>
@@ -144,9 +144,9 @@ export function Facts({ items, mono }: { items: Maybe<readonly [string, ReactNod
 export function Stat({ label, value, children }: { label: ReactNode; value: ReactNode; children?: ReactNode }) {
   return (
     <div className="panel stat">
-      <span className="muted">{escapeNode(label)}</span>
-      <strong>{escapeNode(value)}</strong>
-      {escapeNode(children)}
+      <span className="muted">{escapeInvisibleInNode(label)}</span>
+      <strong>{escapeInvisibleInNode(value)}</strong>
+      {escapeInvisibleInNode(children)}
     </div>
   );
 }

@@ -1,8 +1,8 @@
-// Status indicators, badges, meters and progress bars. `escapeInvisible` and `escapeNode` replace invisible characters
+// Status indicators, badges, meters and progress bars. `escapeInvisible` and `escapeInvisibleInNode` replace invisible characters
 // in a text or a React node with visible escapes.
 import type { ReactNode } from "react";
 import { escapeInvisible, count as formatCount } from "./format";
-import { escapeNode } from "./Text";
+import { escapeInvisibleInNode } from "./Text";
 
 /** The meaning of a status, which determines its colour and shape. */
 export type Tone = "good" | "neutral" | "busy" | "warning" | "bad" | "info";
@@ -27,7 +27,7 @@ export function Status({ tone, children, title }: { tone: Tone; children: ReactN
       <svg viewBox="0 0 12 12" aria-hidden="true">
         <path d={SHAPES[tone]} fill="currentColor" fillRule="evenodd" />
       </svg>
-      <span className="truncate">{escapeNode(children)}</span>
+      <span className="truncate">{escapeInvisibleInNode(children)}</span>
     </span>
   );
 }
@@ -35,7 +35,7 @@ export function Status({ tone, children, title }: { tone: Tone; children: ReactN
 export function Badge({ tone = "neutral", children }: { tone?: Tone; children: ReactNode }) {
   return (
     <span className="badge" data-tone={tone}>
-      {escapeNode(children)}
+      {escapeInvisibleInNode(children)}
     </span>
   );
 }

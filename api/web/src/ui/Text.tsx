@@ -7,14 +7,14 @@ import { duration, escapeInvisible } from "./format";
  * Escapes the invisible characters in the strings of `node`. The components in this directory apply it to all their
  * text.
  */
-export function escapeNode(node: ReactNode, multiline = false): ReactNode {
-  if (Array.isArray(node)) return node.map((part) => escapeNode(part, multiline));
+export function escapeInvisibleInNode(node: ReactNode, multiline = false): ReactNode {
+  if (Array.isArray(node)) return node.map((part) => escapeInvisibleInNode(part, multiline));
   return typeof node === "string" ? escapeInvisible(node, multiline) : node;
 }
 
 /** Displays untrusted text, from a user or a guest. */
 export function Text({ children, mono, muted }: { children: ReactNode; mono?: boolean; muted?: boolean }) {
-  return <bdi className={classes(mono && "mono", muted && "muted")}>{escapeNode(children)}</bdi>;
+  return <bdi className={classes(mono && "mono", muted && "muted")}>{escapeInvisibleInNode(children)}</bdi>;
 }
 
 /**

@@ -1,8 +1,8 @@
 // Navigation, and state that is stored in the URL. A console path is a URL path without the `/ui` prefix.
 import { createBrowserHistory, useParams, useSearch } from "@tanstack/react-router";
 import type { ComponentProps, MouseEvent } from "react";
-// `escapeNode` shows the control and bidirectional characters in the text of a React node as escapes.
-import { escapeNode } from "./Text";
+// `escapeInvisibleInNode` shows the control and bidirectional characters in the text of a React node as escapes.
+import { escapeInvisibleInNode } from "./Text";
 
 export const BASE_PATH = "/ui";
 export const history = createBrowserHistory();
@@ -70,7 +70,7 @@ export function Link({ to, children, onClick, ...rest }: { to: string } & Compon
   };
   return (
     <a {...rest} href={resolveHref(to, { project, all })} onClick={handleClick}>
-      {escapeNode(children)}
+      {escapeInvisibleInNode(children)}
     </a>
   );
 }

@@ -30,7 +30,10 @@ export interface CreationTarget {
 }
 
 /** Merges the chosen profiles. A later profile overrides an earlier one. */
-export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "config" | "devices">[]): CreationTarget {
+export function creationTargetOf(
+  project: string,
+  profiles: Pick<Schema<"Profile">, "config" | "devices">[],
+): CreationTarget {
   const keys = Object.fromEntries(profiles.flatMap(({ config }) => Object.entries(config)));
   const devices = Object.fromEntries(profiles.flatMap((profile) => Object.entries(profile.devices)));
   const root = Object.values(devices).find(({ path }) => path === "/");
@@ -46,7 +49,7 @@ export function targetOf(project: string, profiles: Pick<Schema<"Profile">, "con
 const NO_KEYS: Keys = {};
 
 /** The initial values of the form. */
-export const INITIAL = {
+export const INITIAL_CREATION_INPUT = {
   name: "",
   type: "container",
   source: "image",
@@ -66,7 +69,7 @@ export const INITIAL = {
   yaml: "",
 };
 
-export type CreationInput = typeof INITIAL;
+export type CreationInput = typeof INITIAL_CREATION_INPUT;
 
 const inheritedPlaceholder = (value: string | undefined) => (value ? `${value} (from the profiles)` : undefined);
 const isVm = ({ type }: CreationInput) => type === "virtual-machine";
@@ -124,7 +127,7 @@ export const createInstance = actionsOn<CreationTarget>()({
   label: "Create instance",
   icon: Plus,
   need: "edit",
-  initial: () => INITIAL,
+  initial: () => INITIAL_CREATION_INPUT,
   // A field with `half` is half as wide, and one with `need` is hidden from users who lack that permission. `key` is
   // the server's name for the field in error messages, and `entity` selects the list of valid configuration keys.
   fields: ({ project, pool, inherited }, input) => [

@@ -2,7 +2,7 @@
 import { Plus, X } from "lucide-react";
 import { useState } from "react";
 import { Badge, Button, Select, Text, TextField } from "../../ui";
-import { fieldOf } from "../errors";
+import { fieldNamedInError } from "../errors";
 import { type Config, type Inherited, type Key, useKeys, without } from "./keys";
 import "./editor.css";
 
@@ -112,8 +112,8 @@ interface KeyListProps {
 /** An editor for dialogs. It shows only the keys that are set, and a field that adds a key with an empty value. */
 export function KeyList({ label, entity, value, onChange, error }: KeyListProps) {
   const { keys, describe } = useKeys(entity);
-  // `fieldOf` finds the key that the server's error message is about.
-  const invalidKey = fieldOf(error, Object.keys(value));
+  // `fieldNamedInError` finds the key that the server's error message is about.
+  const invalidKey = fieldNamedInError(error, Object.keys(value));
   return (
     <fieldset className="field key-rows">
       <legend>{label}</legend>

@@ -1,7 +1,7 @@
 // The form that edits an object's configuration keys.
 import { useState } from "react";
 import { compareText, messageOf, SearchField, Skeleton, Text } from "../../ui";
-import { fieldOf } from "../errors";
+import { fieldNamedInError } from "../errors";
 import { AddKey, KeyRow } from "./KeyList";
 import { type Config, type Inherited, useKeys } from "./keys";
 
@@ -73,7 +73,7 @@ export function KeysForm({
   const matchesSearch = (name: string) =>
     `${name} ${describe(name).shortdesc ?? ""}`.toLowerCase().includes(search.trim().toLowerCase());
   const listedNames = search ? names.filter(matchesSearch) : (namesByGroup.get(group) ?? []);
-  const failedKey = fieldOf(error, Object.keys(value));
+  const failedKey = fieldNamedInError(error, Object.keys(value));
   const shownNames = failedKey && !listedNames.includes(failedKey) ? [failedKey, ...listedNames] : listedNames;
   const chooseGroup = (title: string) => {
     setChosenGroup(title);

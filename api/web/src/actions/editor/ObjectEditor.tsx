@@ -2,7 +2,7 @@
 // the changes if another client has changed the object meanwhile.
 import { useBlocker } from "@tanstack/react-router";
 import { type ReactNode, useState } from "react";
-import { type ApiRequest, hasStatus, type Need, useAccess, useReadOnly, useRequest } from "../../api";
+import { type ApiRequest, hasStatus, type Need, useAccess, useReadOnlyReason, useRequest } from "../../api";
 import {
   Button,
   Command,
@@ -20,7 +20,7 @@ import {
 } from "../../ui";
 import { changedKeys, type Document, type Edit, saveObject, toYaml } from "../catalog/object";
 import { commandOf } from "../define";
-import { fieldOf } from "../errors";
+import { fieldNamedInError } from "../errors";
 import { useRun } from "../run";
 import { dropClearedKeys, fillOmittedFields, fromYaml, pickFields, rebase } from "./draft";
 import { KeysForm, type KeysFormProps } from "./KeysForm";
@@ -127,7 +127,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
   const { run, busy, error, clearError } = useRun(saveObject);
   const disabled = !useAccess().can(props.need, project);
   // The reason why saving is impossible at the moment, if there is one.
-  const blocked = useReadOnly() ?? (invalid ? "The YAML is not valid" : undefined);
+  const blocked = useReadOnlyReason() ?? (invalid ? "The YAML is not valid" : undefined);
   const edit: Edit = {
     name,
     project,
@@ -147,7 +147,7 @@ function Editor({ stored, reload, ...props }: EditorProps & { stored: Version; r
   };
   const hasConflict = hasStatus(error, 412);
   // The configuration key that the server's error is about, if any. The form shows the error at that key.
-  const failedKey = view === "Form" && fieldOf(error, Object.keys(draft.config ?? {}));
+  const failedKey = view === "Form" && fieldNamedInError(error, Object.keys(draft.config ?? {}));
   return (
     <div className="editor stack">
       <Segments

@@ -99,9 +99,9 @@ function Groups() {
           value: ({ identities }) => Object.values(identities).flat().length,
           width: 96,
           align: "end",
-          optional: 1,
+          hideRank: 1,
         },
-        { title: "Description", value: ({ description }) => description, grow: 2, optional: 2 },
+        { title: "Description", value: ({ description }) => description, grow: 2, hideRank: 2 },
       ]}
     />
   );

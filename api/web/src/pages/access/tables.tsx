@@ -38,13 +38,13 @@ export function Identities(props: Pick<TableProps<Identity>, "rows" | "toolbar" 
       columns={[
         { title: "Name", value: ({ name, id }) => name || id, grow: 1 },
         statusColumn,
-        { title: "Kind", value: methodLabelOf, width: 130, optional: 2 },
-        { title: "Groups", value: groupsOf, width: 160, grow: 2, optional: 1 },
+        { title: "Kind", value: methodLabelOf, width: 130, hideRank: 2 },
+        { title: "Groups", value: groupsOf, width: 160, grow: 2, hideRank: 1 },
         {
           title: "Second factor",
           value: ({ has_totp }) => (typeof has_totp === "boolean" ? (has_totp ? "Yes" : "No") : ""),
           width: 130,
-          optional: 3,
+          hideRank: 3,
         },
       ]}
     />
@@ -77,15 +77,15 @@ export function Tokens({ maker }: { maker?: string }) {
       columns={[
         { title: "Name", value: ({ name }) => name, grow: 1 },
         statusColumn,
-        { title: "Groups", value: groupsOf, grow: 1, optional: 2 },
-        { title: "Subnets", value: ({ subnets }) => subnets?.join(", ") || "Any", grow: 1, optional: 4 },
-        !maker && { title: "Made by", value: (token) => token.maker, grow: 1, optional: 3 },
+        { title: "Groups", value: groupsOf, grow: 1, hideRank: 2 },
+        { title: "Subnets", value: ({ subnets }) => subnets?.join(", ") || "Any", grow: 1, hideRank: 4 },
+        !maker && { title: "Made by", value: (token) => token.maker, grow: 1, hideRank: 3 },
         {
           title: "Expires",
           value: ({ expires_at }) => expires_at,
           cell: ({ expires_at }) => <Time value={expires_at} />,
           width: 160,
-          optional: 1,
+          hideRank: 1,
         },
       ]}
     />
@@ -123,8 +123,8 @@ export function Logins({ all = false }: { all?: boolean }) {
           width: 170,
           grow: 1,
         },
-        { title: "Method", value: ({ method }) => LOGIN_METHOD_LABELS[method] ?? method, optional: 3 },
-        { title: "Address", value: ({ address }) => address, mono: true, width: 180, grow: 1, optional: 1 },
+        { title: "Method", value: ({ method }) => LOGIN_METHOD_LABELS[method] ?? method, hideRank: 3 },
+        { title: "Address", value: ({ address }) => address, mono: true, width: 180, grow: 1, hideRank: 1 },
         {
           title: "Started",
           value: ({ created_at }) => created_at,
@@ -136,7 +136,7 @@ export function Logins({ all = false }: { all?: boolean }) {
           value: ({ expires_at }) => expires_at,
           cell: ({ expires_at }) => <Time value={expires_at} />,
           width: 160,
-          optional: 2,
+          hideRank: 2,
         },
       ]}
     />

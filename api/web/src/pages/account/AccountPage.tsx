@@ -3,7 +3,7 @@ import { ShieldCheck } from "lucide-react";
 import { useState } from "react";
 import { ActionButton } from "../../actions";
 import { changePassword, disableTotp } from "../../actions/catalog/account";
-import { type Schema, useGet, useReadOnly, useSession } from "../../api";
+import { type Schema, useGet, useReadOnlyReason, useSession } from "../../api";
 import { Button, Columns, count, Facts, Loaded, Page, Panel, Status, Tabs } from "../../ui";
 import { describePermission, identityKey, methodLabelOf } from "../access/common";
 import { Logins, Tokens } from "../access/tables";
@@ -56,7 +56,7 @@ function Summary({ identity }: { identity: Schema<"IdentityInfo"> }) {
 function Credentials() {
   const query = useGet("/1.0/auth/account", {});
   const [isEnrolling, setIsEnrolling] = useState(false);
-  const readOnlyReason = useReadOnly();
+  const readOnlyReason = useReadOnlyReason();
   return (
     <Panel title="Password and second factor">
       <Loaded query={query}>

@@ -1,5 +1,5 @@
 import { useState } from "react";
-import { Fields, shell } from "../../actions";
+import { basaltCommandLine, Fields } from "../../actions";
 import { request, type Schema, send } from "../../api";
 import { Button, Command, Dialog } from "../../ui";
 import { RecoveryCodes, TotpKey } from "../login/totp";
@@ -46,8 +46,8 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
       onClose={onClose}
       onSubmit={submit}
       buttons={buttons}
-      // The dialog's footer shows the equivalent `basalt` command line, which `shell` formats.
-      foot={<Command text={shell(["auth", "user", "enable-totp"])} />}
+      // The dialog's footer shows the equivalent `basalt` command line, which `basaltCommandLine` formats.
+      foot={<Command text={basaltCommandLine(["auth", "user", "enable-totp"])} />}
     >
       {totp && <TotpKey totp={totp} />}
       {isComplete ? (

@@ -115,18 +115,18 @@ export function AuditLog(scope: Filter) {
         }
         columns={[
           { title: "Time", cell: ({ time }) => <Time value={time} />, width: 96 },
-          !filter.identity && { title: "Identity", value: actorOf, width: 110, grow: 1, optional: 1 },
+          !filter.identity && { title: "Identity", value: actorOf, width: 110, grow: 1, hideRank: 1 },
           { title: "Action", value: descriptionOf, width: 140, grow: 3 },
-          { title: "Object", value: objectOf, width: 160, grow: 3, mono: true, optional: 2 },
-          !filter.project && { title: "Project", value: ({ project }) => project, width: 90, grow: 1, optional: 3 },
+          { title: "Object", value: objectOf, width: 160, grow: 3, mono: true, hideRank: 2 },
+          !filter.project && { title: "Project", value: ({ project }) => project, width: 90, grow: 1, hideRank: 3 },
           {
             title: "Result",
             value: (record) => resultOf(record).text,
             cell: (record) => <ResultStatus record={record} />,
             width: 104,
           },
-          { title: "Credential", value: ({ credential }) => credential, width: 130, grow: 1, optional: 5 },
-          { title: "Address", value: ({ address }) => address, width: 130, mono: true, optional: 4 },
+          { title: "Credential", value: ({ credential }) => credential, width: 130, grow: 1, hideRank: 5 },
+          { title: "Address", value: ({ address }) => address, width: 130, mono: true, hideRank: 4 },
         ]}
       />
       {openRecord && <DetailsDialog record={openRecord} filter={filter} onClose={() => setOpenRecord(undefined)} />}

@@ -1,5 +1,5 @@
 // Requests for the audit log, and its export as CSV.
-import { flag, shell } from "../../actions/define";
+import { basaltCommandLine, flag } from "../../actions/define";
 import { request, type Schema, send } from "../../api";
 
 export type AuditRecord = Schema<"AuditRecord">;
@@ -20,7 +20,7 @@ export function pageRequest({ instance, ...filter }: Filter, limit: number, curs
 
 /** Returns the `basalt audit` command line for `filter`. `flag` returns `false` for an option without a value. */
 export function commandFor(filter: Filter): string {
-  return shell([
+  return basaltCommandLine([
     "audit",
     ...Object.entries(filter)
       .map(([name, value]) => flag(name, value))

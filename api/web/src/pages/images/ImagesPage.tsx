@@ -54,25 +54,25 @@ export default function ImagesPage() {
         menu={renderMenu}
         columns={[
           { title: "Name", value: aliasesOf, grow: 1 },
-          allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 3 },
+          allProjects && { title: "Project", value: (row) => row.project, width: 100, hideRank: 3 },
           { title: "Type", value: (row) => kindOf(row).label, width: 96 },
-          { title: "Description", value: (row) => row.properties.description, width: 160, grow: 2, optional: 2 },
-          { title: "Fingerprint", value: (row) => shortFingerprint(row.fingerprint), mono: true, optional: 5 },
-          { title: "Updates", value: (row) => (row.auto_update ? "Automatic" : ""), width: 96, optional: 6 },
+          { title: "Description", value: (row) => row.properties.description, width: 160, grow: 2, hideRank: 2 },
+          { title: "Fingerprint", value: (row) => shortFingerprint(row.fingerprint), mono: true, hideRank: 5 },
+          { title: "Updates", value: (row) => (row.auto_update ? "Automatic" : ""), width: 96, hideRank: 6 },
           {
             title: "Size",
             value: (row) => row.size,
             cell: (row) => bytes(row.size),
             width: 90,
             align: "end",
-            optional: 1,
+            hideRank: 1,
           },
           {
             title: "Last used",
             value: (row) => Date.parse(row.last_used_at),
             cell: (row) => <Time value={row.last_used_at} />,
             width: 104,
-            optional: 4,
+            hideRank: 4,
           },
         ]}
         empty={

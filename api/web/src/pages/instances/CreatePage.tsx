@@ -3,15 +3,15 @@
 // action works on a target. Here that is a `CreationTarget`: the project, and the settings that the chosen profiles
 // provide. The form field `target` is unrelated: it restricts the members on which the instance may be placed.
 import { useEffect, useState } from "react";
-import { commandOf, Fields, fieldOf, useAvailability, useRun } from "../../actions";
+import { commandOf, Fields, fieldNamedInError, useAvailability, useRun } from "../../actions";
 import {
   type CreationInput,
   type CreationTarget,
   createInstance,
   creationBody,
-  INITIAL,
+  creationTargetOf,
+  INITIAL_CREATION_INPUT,
   parseBaseYaml,
-  targetOf,
 } from "../../actions/catalog/create";
 import { request, useAccess, useList, useRequest } from "../../api";
 import { useProject } from "../../shell";
@@ -98,10 +98,10 @@ export default function CreatePage() {
   const { project } = useProject();
   const { hasExtension } = useAccess();
   const [image] = useSearchParam("image");
-  const [type] = useSearchParam("type", INITIAL.type);
-  const [input, setInput] = useState({ ...INITIAL, image, type });
+  const [type] = useSearchParam("type", INITIAL_CREATION_INPUT.type);
+  const [input, setInput] = useState({ ...INITIAL_CREATION_INPUT, image, type });
   const { data: profiles } = useList("/1.0/profiles", { project });
-  const target = targetOf(
+  const target = creationTargetOf(
     project,
     input.profiles.flatMap((name) => profiles?.filter((profile) => profile.name === name) ?? []),
   );
@@ -128,7 +128,7 @@ export default function CreatePage() {
     fields
       .filter(({ name }) => names.includes(name))
       .flatMap(({ name, key }) => (name === "config" ? Object.keys(input.config) : [key ?? name]));
-  const failedSection = Object.entries(SECTIONS).find(([, names]) => fieldOf(error, errorKeysOf(names)))?.[0];
+  const failedSection = Object.entries(SECTIONS).find(([, names]) => fieldNamedInError(error, errorKeysOf(names)))?.[0];
   return (
     <Page
       title="Create instance"

@@ -47,9 +47,9 @@ export function Devices({ parent, inherited }: { parent: DeviceParent; inherited
       sort="name"
       columns={[
         { title: "Name", value: (row) => row.name, width: 100 },
-        { title: "Type", value: (row) => row.keys.type, width: 90, optional: 1 },
+        { title: "Type", value: (row) => row.keys.type, width: 90, hideRank: 1 },
         { title: "Keys", value: formatKeys, mono: true, wrap: true, grow: 1, width: 160 },
-        inherited && { title: "Defined by", value: originOf, width: 170, optional: 2 },
+        inherited && { title: "Defined by", value: originOf, width: 170, hideRank: 2 },
       ]}
       toolbar={rows.length > 0 && <ActionButton action={ADD_ACTION} target={addTarget} />}
       menu={(row) => <ActionMenu compact actions={ROW_ACTIONS} target={row} />}

@@ -92,13 +92,13 @@ function columnsFor(
   return [
     { title: "Name", value: (row) => row.name, width: 130, grow: 3 },
     { title: "Status", value: statusOf, cell: (row) => <InstanceStatus instance={row} />, width: 104 },
-    { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 1, hidden: !showProject },
+    { title: "Project", value: (row) => row.project, width: 90, grow: 1, hideRank: 1, hidden: !showProject },
     {
       title: "Type",
       value: (row) => kindOf(row).label,
       cell: (row) => <KindCell row={row} />,
       width: 108,
-      optional: 7,
+      hideRank: 7,
     },
     {
       title: "Address",
@@ -106,25 +106,25 @@ function columnsFor(
       cell: renderAddresses,
       width: 150,
       grow: 1,
-      optional: 2,
+      hideRank: 2,
     },
-    { title: "Member", value: memberLabel, width: 84, grow: 1, optional: 3, hidden: !showMember },
+    { title: "Member", value: memberLabel, width: 84, grow: 1, hideRank: 3, hidden: !showMember },
     {
       title: "CPU",
       value: (row) => row.usage?.cpu,
       cell: ({ usage }) => typeof usage?.cpu === "number" && percent(usage.cpu),
       width: 64,
       align: "end",
-      optional: 4,
+      hideRank: 4,
     },
-    { title: "Memory", value: (row) => row.usage?.memory, cell: renderMemory, width: 128, align: "end", optional: 4 },
+    { title: "Memory", value: (row) => row.usage?.memory, cell: renderMemory, width: 128, align: "end", hideRank: 4 },
     {
       title: "Disk",
       value: (row) => row.usage?.disk,
       cell: ({ usage }) => typeof usage?.disk === "number" && bytes(usage.disk),
       width: 80,
       align: "end",
-      optional: 8,
+      hideRank: 8,
     },
     {
       title: "Standby",
@@ -132,7 +132,7 @@ function columnsFor(
       cell: renderStandby,
       width: 108,
       align: "end",
-      optional: 6,
+      hideRank: 6,
       hidden: !showStandby,
     },
     {
@@ -141,11 +141,11 @@ function columnsFor(
       cell: renderTags,
       width: 150,
       grow: 3,
-      optional: 5,
+      hideRank: 5,
       hidden: !showTags,
     },
-    { title: "Image", value: (row) => row.image, width: 160, grow: 2, optional: 9 },
-    { title: "Description", value: (row) => row.description, width: 180, grow: 3, optional: 10 },
+    { title: "Image", value: (row) => row.image, width: 160, grow: 2, hideRank: 9 },
+    { title: "Description", value: (row) => row.description, width: 180, grow: 3, hideRank: 10 },
   ];
 }
 

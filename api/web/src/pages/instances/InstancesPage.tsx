@@ -1,9 +1,9 @@
 // The list of instances, with a filter by state.
 import { Box, Plus } from "lucide-react";
 import { useMemo } from "react";
-import { ActionButton, shell } from "../../actions";
+import { ActionButton, basaltCommandLine } from "../../actions";
 import { importInstance } from "../../actions/catalog/instance-data";
-import { type InstanceRow, useAccess, useInstances, useReadOnly } from "../../api";
+import { type InstanceRow, useAccess, useInstances, useReadOnlyReason } from "../../api";
 import { useProject } from "../../shell";
 import { Button, Command, count, Empty, Page, Segments, useSearchParam } from "../../ui";
 import { InstanceTable } from "./InstanceTable";
@@ -29,7 +29,7 @@ export default function InstancesPage() {
   }, [instances, allProjects, project]);
   // The first group is "All".
   const hasNoInstances = groups[0]?.rows?.length === 0;
-  const readOnlyReason = useReadOnly();
+  const readOnlyReason = useReadOnlyReason();
   const createButton = useAccess().can("edit", project) && (
     <Button variant="primary" icon={Plus} to="/create-instance" disabled={readOnlyReason}>
       Create instance
@@ -37,7 +37,7 @@ export default function InstancesPage() {
   );
   // The toggle buttons (`Segments`) that select a state. `count` formats a number with digit grouping.
   const options = groups.map(({ label, value, rows }) => ({ value, label: `${label} ${count(rows?.length ?? 0)}` }));
-  // `shell` formats a `basalt` command line, and `Command` displays it.
+  // `basaltCommandLine` formats a `basalt` command line, and `Command` displays it.
   const emptyNotice = hasNoInstances ? (
     <Empty
       icon={Box}
@@ -46,7 +46,7 @@ export default function InstancesPage() {
         createButton && (
           <>
             {createButton}
-            <Command text={shell(["launch", "images:debian/12", "web1", "--project", project])} />
+            <Command text={basaltCommandLine(["launch", "images:debian/12", "web1", "--project", project])} />
           </>
         )
       }

@@ -1,5 +1,5 @@
 import { useEffect, useEffectEvent, useState } from "react";
-import { fieldOf } from "../../actions";
+import { fieldNamedInError } from "../../actions";
 import { request, type Schema, send } from "../../api";
 
 import { Button, ErrorNotice, Form, messageOf, TextField } from "../../ui";
@@ -62,7 +62,7 @@ export function LoginForm({ mode, link = "", user, automatic, onProof }: Props) 
       </Form>
     );
   }
-  const failedField = fieldOf(error, step ? ["code"] : ["password", "repeated"]);
+  const failedField = fieldNamedInError(error, step ? ["code"] : ["password", "repeated"]);
   const fieldProps = (name: keyof typeof input) => ({
     required: true,
     value: input[name],

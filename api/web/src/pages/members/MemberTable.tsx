@@ -32,24 +32,24 @@ export function MemberTable({ members, fill = false }: { members: Loadable<Membe
       columns={[
         { title: "Name", value: (row) => row.name, width: 100, grow: 2 },
         { title: "Status", value: (row) => row.status, cell: (row) => <MemberStatus member={row} />, width: 104 },
-        { title: "Role", value: roleOf, width: 80, optional: 5 },
+        { title: "Role", value: roleOf, width: 80, hideRank: 5 },
         {
           title: "Address",
           value: (row) => row.url.replace("https://", ""),
           mono: true,
           width: 170,
           grow: 1,
-          optional: 6,
+          hideRank: 6,
         },
-        { title: "Groups", value: (row) => row.groups.join(", "), width: 90, grow: 1, optional: 7 },
-        { title: "Instances", value: (row) => row.instances.length, width: 88, align: "end", optional: 1 },
+        { title: "Groups", value: (row) => row.groups.join(", "), width: 90, grow: 1, hideRank: 7 },
+        { title: "Instances", value: (row) => row.instances.length, width: 88, align: "end", hideRank: 1 },
         {
           title: "Load",
           value: loadAverageOf,
           cell: (row) => row.state && `${loadAverageOf(row)?.toFixed(1)} of ${row.state.sysinfo.logical_cpus}`,
           width: 88,
           align: "end",
-          optional: 4,
+          hideRank: 4,
         },
         {
           title: "Memory used",
@@ -57,7 +57,7 @@ export function MemberTable({ members, fill = false }: { members: Loadable<Membe
           cell: (row) => renderMemory("Memory used", row, usedMemoryOf(row)),
           width: 136,
           align: "end",
-          optional: 2,
+          hideRank: 2,
         },
         {
           title: "Promised",
@@ -65,7 +65,7 @@ export function MemberTable({ members, fill = false }: { members: Loadable<Membe
           cell: (row) => renderMemory("Memory promised", row, committedMemory(row)),
           width: 136,
           align: "end",
-          optional: 3,
+          hideRank: 3,
         },
       ]}
     />

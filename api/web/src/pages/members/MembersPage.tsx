@@ -23,7 +23,7 @@ function Groups() {
       columns={[
         { title: "Name", value: (row) => row.name, grow: 1 },
         { title: "Members", value: (row) => row.members.join(", "), grow: 2 },
-        { title: "Description", value: (row) => row.description, grow: 2, optional: 1 },
+        { title: "Description", value: (row) => row.description, grow: 2, hideRank: 1 },
       ]}
     />
   );

@@ -76,14 +76,14 @@ function PlanTable({ source, fencing = false, needsInstances = false, onBlock, o
             cell: (row) => row.downtime_ms && duration(row.downtime_ms / 1000),
             width: 84,
             align: "end",
-            optional: 2,
+            hideRank: 2,
           },
           !fencing && {
             title: "Data",
             cell: (row) => row.size && bytes(row.size),
             width: 84,
             align: "end",
-            optional: 3,
+            hideRank: 3,
           },
           {
             title: "Why",
@@ -91,7 +91,7 @@ function PlanTable({ source, fencing = false, needsInstances = false, onBlock, o
             wrap: true,
             grow: 1,
             width: 140,
-            optional: 1,
+            hideRank: 1,
           },
         ]}
         empty={<Empty title="No instance would be changed" />}

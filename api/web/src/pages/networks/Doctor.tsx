@@ -1,5 +1,5 @@
 import { RefreshCw } from "lucide-react";
-import { shell } from "../../actions";
+import { basaltCommandLine } from "../../actions";
 import { useGet } from "../../api";
 import { Button, Command, capitalize, count, Loaded, Notice } from "../../ui";
 
@@ -35,7 +35,7 @@ export function Doctor({ name, project }: { name: string; project: string }) {
               {capitalize(remedy)}
             </Notice>
           ))}
-          <Command text={shell(["network", "doctor", name, "--project", project])} />
+          <Command text={basaltCommandLine(["network", "doctor", name, "--project", project])} />
         </>
       )}
     </Loaded>

@@ -20,9 +20,9 @@ function Leases({ name, project }: { name: string; project: string }) {
       columns={[
         { title: "Name", value: (row) => row.hostname, grow: 1 },
         { title: "Address", value: (row) => row.address, mono: true, width: 160, grow: 2 },
-        { title: "MAC address", value: (row) => row.hwaddr, mono: true, width: 160, optional: 3 },
-        { title: "Type", value: (row) => row.type, width: 90, optional: 2 },
-        { title: "Member", value: (row) => row.location, width: 100, optional: 1 },
+        { title: "MAC address", value: (row) => row.hwaddr, mono: true, width: 160, hideRank: 3 },
+        { title: "Type", value: (row) => row.type, width: 90, hideRank: 2 },
+        { title: "Member", value: (row) => row.location, width: 100, hideRank: 1 },
       ]}
       empty={<Empty icon={List} title="No addresses are leased" />}
     />
@@ -52,7 +52,7 @@ function tabsOf({ name, type }: Schema<"Network">, project: string, canInspect: 
       icon={Split}
       columns={[
         { title: "Ports", value: formatPorts, mono: true, grow: 1 },
-        { title: "Backends", value: (row) => row.backends.length, width: 90, align: "end", optional: 1 },
+        { title: "Backends", value: (row) => row.backends.length, width: 90, align: "end", hideRank: 1 },
       ]}
     >
       A load balancer distributes the connections to an external address among instances.
@@ -65,7 +65,7 @@ function tabsOf({ name, type }: Schema<"Network">, project: string, canInspect: 
       icon={ArrowRightLeft}
       columns={[
         { title: "Other network", value: (row) => `${row.target_project}/${row.target_network}`, grow: 1 },
-        { title: "Status", value: (row) => row.status, width: 90, optional: 1 },
+        { title: "Status", value: (row) => row.status, width: 90, hideRank: 1 },
       ]}
     >
       A peering routes directly between two OVN networks.

@@ -26,16 +26,16 @@ export default function NetworksPage() {
           value: (row) => row.config["ipv4.address"] ?? row.config["ipv4.gateway"],
           mono: true,
           width: 150,
-          optional: 2,
+          hideRank: 2,
         },
         {
           title: "IPv6",
           value: (row) => row.config["ipv6.address"] ?? row.config["ipv6.gateway"],
           mono: true,
           width: 220,
-          optional: 4,
+          hideRank: 4,
         },
-        { title: "Status", value: (row) => row.status, width: 90, optional: 3 },
+        { title: "Status", value: (row) => row.status, width: 90, hideRank: 3 },
       ]}
     >
       A network connects instances to each other and to the outside.
@@ -47,8 +47,8 @@ export default function NetworksPage() {
       scope={scope}
       icon={Shield}
       columns={[
-        { title: "Ingress rules", value: (row) => row.ingress.length, align: "end", optional: 2 },
-        { title: "Egress rules", value: (row) => row.egress.length, align: "end", optional: 2 },
+        { title: "Ingress rules", value: (row) => row.ingress.length, align: "end", hideRank: 2 },
+        { title: "Egress rules", value: (row) => row.egress.length, align: "end", hideRank: 2 },
       ]}
     >
       An ACL is a set of firewall rules. The key security.acls applies it to a network or an interface.

@@ -1,5 +1,5 @@
 import { useState } from "react";
-import { Fields, shell } from "../../actions";
+import { basaltCommandLine, Fields } from "../../actions";
 import { acls } from "../../actions/catalog/network";
 import { type Schema, urlOf, useGet, useInstances, useRequest } from "../../api";
 import { useProject } from "../../shell";
@@ -97,7 +97,7 @@ export function Trace() {
           />
           {/* Shows the equivalent `basalt` command line. */}
           <Command
-            text={shell([
+            text={basaltCommandLine([
               "network",
               "trace",
               input.instance || "INSTANCE",

@@ -72,16 +72,16 @@ export function ObjectTable<T extends ListedObject>({
       // field that identifies objects without a name.
       columns={[
         { title: kind.key?.label ?? "Name", id: "name", value: (row) => refOf(row).name, grow: 1 },
-        spansProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 1 },
+        spansProjects && { title: "Project", value: (row) => row.project, width: 100, hideRank: 1 },
         ...columns,
         data?.[0]?.used_by && {
           title: "Used by",
           value: (row) => row.used_by?.length,
           width: 80,
           align: "end",
-          optional: 8,
+          hideRank: 8,
         },
-        { title: "Description", value: (row) => row.description, width: 160, grow: 2, optional: 9 },
+        { title: "Description", value: (row) => row.description, width: 160, grow: 2, hideRank: 9 },
       ]}
       empty={
         <Empty icon={icon} title={`No ${kind.plural}`} action={<ActionButton {...createButtonProps} withCommand />}>

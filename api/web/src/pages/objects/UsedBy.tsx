@@ -39,7 +39,7 @@ export function UsedBy({ urls }: { urls: string[] }) {
           grow: 2,
         },
         { title: "Kind", value: (row) => row.kind, width: 100, grow: 1 },
-        { title: "Project", value: (row) => row.project, grow: 1, optional: 1 },
+        { title: "Project", value: (row) => row.project, grow: 1, hideRank: 1 },
       ]}
       empty={<Empty icon={Unlink} title="Not in use" />}
     />

@@ -14,8 +14,8 @@ export default function ProfilesPage() {
         icon={Layers}
         columns={[
           // `grow` is a column's share of the spare width.
-          { title: "Devices", value: (row) => Object.keys(row.devices).join(", "), grow: 1, optional: 2 },
-          { title: "Keys", value: (row) => Object.keys(row.config).join(", "), grow: 1, optional: 3 },
+          { title: "Devices", value: (row) => Object.keys(row.devices).join(", "), grow: 1, hideRank: 2 },
+          { title: "Keys", value: (row) => Object.keys(row.config).join(", "), grow: 1, hideRank: 3 },
         ]}
       >
         A profile has keys and devices that several instances share.

@@ -20,7 +20,7 @@ const COLUMNS: Column<Project>[] = [
     value: ({ config }) => (config.restricted === "true" ? "restricted" : "unrestricted"),
     cell: (project) => <RestrictionBadge project={project} />,
     width: 116,
-    optional: 1,
+    hideRank: 1,
   },
   {
     title: "Instances",
@@ -30,10 +30,10 @@ const COLUMNS: Column<Project>[] = [
     cell: (project) =>
       project.config["limits.instances"] ? <Quota project={project} resource="instances" /> : instanceCountOf(project),
   },
-  { title: "CPUs", cell: quotaCell("cpu"), width: 130, align: "end", optional: 3 },
-  { title: "Memory", cell: quotaCell("memory"), width: 200, align: "end", optional: 2 },
-  { title: "Disk", cell: quotaCell("disk"), width: 200, align: "end", optional: 4 },
-  { title: "Description", value: ({ description }) => description, width: 160, grow: 2, optional: 5 },
+  { title: "CPUs", cell: quotaCell("cpu"), width: 130, align: "end", hideRank: 3 },
+  { title: "Memory", cell: quotaCell("memory"), width: 200, align: "end", hideRank: 2 },
+  { title: "Disk", cell: quotaCell("disk"), width: 200, align: "end", hideRank: 4 },
+  { title: "Description", value: ({ description }) => description, width: 160, grow: 2, hideRank: 5 },
 ];
 
 export default function ProjectsPage() {

@@ -45,26 +45,26 @@ const parseTime = (time: string | null | undefined) => (time ? Date.parse(time) 
 /** `grow` is a column's share of the spare width. */
 const COLUMNS: Column<InstanceRow>[] = [
   { title: "Instance", id: "name", value: (row) => row.name, grow: 2 },
-  { title: "Project", value: (row) => row.project, width: 90, grow: 1, optional: 8 },
-  { ...verdictColumn("Failover", "failover"), optional: 1 },
-  { ...verdictColumn("Standby copy", "standby"), optional: 3 },
+  { title: "Project", value: (row) => row.project, width: 90, grow: 1, hideRank: 8 },
+  { ...verdictColumn("Failover", "failover"), hideRank: 1 },
+  { ...verdictColumn("Standby copy", "standby"), hideRank: 3 },
   {
     title: "A failover would lose",
     id: "loss",
     value: (row) => row.usage?.standby_age,
     cell: describeFailoverLoss,
     width: 160,
-    optional: 4,
+    hideRank: 4,
   },
-  { title: "Copies on", value: (row) => row.standbys.join(", "), width: 100, grow: 1, optional: 7 },
+  { title: "Copies on", value: (row) => row.standbys.join(", "), width: 100, grow: 1, hideRank: 7 },
   verdictColumn("Backup", "backup"),
-  { title: "Backup target", value: (row) => row.backup?.target, width: 120, optional: 6 },
+  { title: "Backup target", value: (row) => row.backup?.target, width: 120, hideRank: 6 },
   {
     title: "Last good backup",
     value: (row) => parseTime(row.backup?.last_success),
     cell: ({ backup }) => backup && <Time value={backup.last_success} />,
     width: 140,
-    optional: 2,
+    hideRank: 2,
   },
   {
     title: "Last trial restore",
@@ -72,7 +72,7 @@ const COLUMNS: Column<InstanceRow>[] = [
     cell: ({ backup }) => backup && renderOutcome(backup.last_trial, backup.trial_error),
     width: 140,
     grow: 1,
-    optional: 5,
+    hideRank: 5,
   },
 ];
 
@@ -124,16 +124,16 @@ function BackupTargets() {
       columns={[
         { title: "Name", value: (row) => row.name, grow: 1 },
         { title: "Status", cell: (row) => <VerdictStatus verdict={row.verdict} />, width: 170 },
-        { title: "Kind", value: (row) => (row.driver === "dir" ? "Directory" : "S3 bucket"), optional: 3 },
-        { title: "Used by", value: (row) => row.used_by.length, width: 80, align: "end", optional: 2 },
+        { title: "Kind", value: (row) => (row.driver === "dir" ? "Directory" : "S3 bucket"), hideRank: 3 },
+        { title: "Used by", value: (row) => row.used_by.length, width: 80, align: "end", hideRank: 2 },
         {
           title: "Last trial restore",
           cell: ({ verified }) => renderOutcome(verified?.at, verified?.error),
           width: 160,
           grow: 1,
-          optional: 1,
+          hideRank: 1,
         },
-        { title: "Description", value: (row) => row.description, grow: 2, optional: 4 },
+        { title: "Description", value: (row) => row.description, grow: 2, hideRank: 4 },
       ]}
       empty={
         <Empty

@@ -31,21 +31,21 @@ export function StoredBackups({ store, instance }: { store: string; instance?: {
           value: (row) => (row.type === "custom" ? `${row.pool}/${row.name}` : row.name),
           grow: 1,
         },
-        !instance && { title: "Project", value: (row) => row.project, optional: 3 },
+        !instance && { title: "Project", value: (row) => row.project, hideRank: 3 },
         { title: "Taken", value: (row) => Date.parse(row.created_at), cell: (row) => <Time value={row.created_at} /> },
         {
           title: "Kind",
           cell: (row) => (row.damaged ? <Status tone="bad">Damaged</Status> : row.incremental ? "Incremental" : "Full"),
-          optional: 1,
+          hideRank: 1,
         },
-        { title: "Volumes", value: (row) => row.volumes?.map(({ name }) => name).join(", "), grow: 1, optional: 4 },
+        { title: "Volumes", value: (row) => row.volumes?.map(({ name }) => name).join(", "), grow: 1, hideRank: 4 },
         {
           title: "Size",
           value: (row) => row.size,
           cell: (row) => bytes(row.size),
           width: 90,
           align: "end",
-          optional: 2,
+          hideRank: 2,
         },
       ]}
       empty={<Empty icon={Archive} title={`No backups in ${store} yet`} />}

@@ -8,7 +8,7 @@ import { Badge, bytes, Empty, Meter, Panel, parseBytes, Select, Table, Time, use
 import { History } from "../history/History";
 import { ObjectPage } from "../objects/ObjectPage";
 import { usePoolSpace } from "./space";
-import { contentsOf as contentTypeLabelOf, volumeActions } from "./volume";
+import { contentTypeLabel as contentTypeLabelOf, volumeActions } from "./volume";
 
 const sizeOf = ({ config }: Schema<"Volume">) => parseBytes(config.size ?? "");
 
@@ -40,26 +40,26 @@ function Volumes({ pool }: { pool: string }) {
       columns={[
         // `grow` is a column's share of the spare width.
         { title: "Name", value: (row) => row.name, grow: 1 },
-        allProjects && { title: "Project", value: (row) => row.project, width: 100, optional: 4 },
+        allProjects && { title: "Project", value: (row) => row.project, width: 100, hideRank: 4 },
         { title: "Contents", value: contentTypeLabelOf, width: 110 },
-        { title: "Member", value: memberOf, width: 90, optional: 2 },
+        { title: "Member", value: memberOf, width: 90, hideRank: 2 },
         {
           title: "Size",
           value: sizeOf,
           cell: (row) => Boolean(sizeOf(row)) && bytes(sizeOf(row) ?? 0),
           width: 90,
           align: "end",
-          optional: 3,
+          hideRank: 3,
         },
-        { title: "Attached to", value: attachedInstancesOf, grow: 1, optional: 1 },
+        { title: "Attached to", value: attachedInstancesOf, grow: 1, hideRank: 1 },
         {
           title: "Created",
           value: (row) => Date.parse(row.created_at),
           cell: (row) => <Time value={row.created_at} />,
           width: 104,
-          optional: 5,
+          hideRank: 5,
         },
-        { title: "Description", value: (row) => row.description, grow: 2, optional: 6 },
+        { title: "Description", value: (row) => row.description, grow: 2, hideRank: 6 },
       ]}
       empty={
         <Empty

@@ -26,14 +26,14 @@ export default function PoolsPage() {
         icon={HardDrive}
         columns={[
           { title: "Driver", value: (row) => row.driver, width: 80 },
-          { title: "Status", value: (row) => row.status, width: 90, optional: 3 },
+          { title: "Status", value: (row) => row.status, width: 90, hideRank: 3 },
           canInspect && {
             title: "Used",
             value: (row) => sumBytes(row.name, "used"),
             cell: renderSpace,
             width: 140,
             align: "end",
-            optional: 1,
+            hideRank: 1,
           },
           canInspect && {
             title: "Size on all members",
@@ -42,7 +42,7 @@ export default function PoolsPage() {
             cell: (row) => bytes(sumBytes(row.name, "total")),
             width: 170,
             align: "end",
-            optional: 2,
+            hideRank: 2,
           },
         ]}
       >

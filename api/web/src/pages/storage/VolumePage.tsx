@@ -13,7 +13,7 @@ import { request, useGet, useList, useRequest } from "../../api";
 import { useProject } from "../../shell";
 import { Badge, bytes, Empty, href, Loaded, Page, Table, Tabs, Time, useParam, useSearchParam } from "../../ui";
 import { UsedBy } from "../objects/UsedBy";
-import { contentsOf, volumeActions } from "./volume";
+import { contentTypeLabel, volumeActions } from "./volume";
 
 const VOLUME_ROUTE = "/1.0/storage-pools/{name}/volumes/{kind}/{volume}";
 
@@ -41,7 +41,7 @@ function Snapshots({ volume }: { volume: VolumeTarget }) {
       columns={[
         { title: "Name", value: (row) => row.name, grow: 1 },
         { title: "Taken", value: (row) => Date.parse(row.created_at), cell: (row) => <Time value={row.created_at} /> },
-        { title: "Expires", cell: (row) => <Time value={row.expires_at} />, optional: 1 },
+        { title: "Expires", cell: (row) => <Time value={row.expires_at} />, hideRank: 1 },
       ]}
       empty={
         <Empty
@@ -74,7 +74,11 @@ export default function VolumePage() {
       noun={["storage", "volume"]}
     />
   );
-  const facts = volume && [contentsOf(volume), location && `On ${location}`, usage && `${bytes(usage.used)} used`];
+  const facts = volume && [
+    contentTypeLabel(volume),
+    location && `On ${location}`,
+    usage && `${bytes(usage.used)} used`,
+  ];
   return (
     <Page
       title={name}

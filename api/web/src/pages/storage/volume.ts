@@ -9,6 +9,6 @@ const CONTENT_TYPE_LABELS: Record<string, string> = {
   iso: "ISO image",
 };
 
-export function contentsOf({ content_type }: { content_type: string }): string {
+export function contentTypeLabel({ content_type }: { content_type: string }): string {
   return CONTENT_TYPE_LABELS[content_type] ?? content_type;
 }

@@ -1,5 +1,5 @@
 // Renders the rows of a `Table`, with virtual scrolling, keyboard navigation and selection.
-// Texts may come from users, so `escapeInvisible` and `escapeNode` replace their control characters with escapes.
+// Texts may come from users, so `escapeInvisible` and `escapeInvisibleInNode` replace their control characters with escapes.
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
 import {
@@ -14,7 +14,7 @@ import {
 } from "react";
 import { escapeInvisible } from "../format";
 import { Link, navigate } from "../location";
-import { classes, escapeNode, None } from "../Text";
+import { classes, escapeInvisibleInNode, None } from "../Text";
 import { type Column, idOf, layOut } from "./columns";
 import { type Selection, useSteadyRows } from "./state";
 import type { TableProps } from "./Table";
@@ -256,7 +256,7 @@ function Head<T>({ columns, widths, order, onOrder, selection, menu }: GridProps
 function Cell<T>({ column, row, to }: { column: Column<T>; row: T; to: string | undefined }) {
   const value = column.value?.(row);
   const rawContent = column.cell ? column.cell(row) : value;
-  const content = rawContent || rawContent === 0 ? escapeNode(rawContent) : <None />;
+  const content = rawContent || rawContent === 0 ? escapeInvisibleInNode(rawContent) : <None />;
   const title =
     typeof value === "string" && value.length > MAX_LENGTH_WITHOUT_TOOLTIP && !column.wrap
       ? escapeInvisible(value)

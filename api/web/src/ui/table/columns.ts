@@ -14,7 +14,7 @@ export interface Column<T> {
   /** The column's weight when spare width is distributed. If no column has a weight, all columns grow. */
   grow?: number;
   /** Allows the column to be hidden if the table is too narrow. Columns with higher numbers are hidden first. */
-  optional?: number;
+  hideRank?: number;
   /** The column is never shown, but filters can use it. */
   hidden?: boolean;
   align?: "end";
@@ -34,8 +34,8 @@ export function layOut<T>(columns: Column<T>[], availableWidth: number) {
   const spareWidth = () => availableWidth - shownColumns.reduce((sum, column) => sum + minWidthOf(column), 0);
   let shownColumns = columns.filter((column) => !column.hidden);
   const optionalColumns = shownColumns
-    .filter((column) => column.optional)
-    .sort((a, b) => (b.optional ?? 0) - (a.optional ?? 0));
+    .filter((column) => column.hideRank)
+    .sort((a, b) => (b.hideRank ?? 0) - (a.hideRank ?? 0));
   for (const candidate of optionalColumns)
     if (spareWidth() < 0) shownColumns = shownColumns.filter((column) => column !== candidate);
   const weightOf = (column: Column<T>) =>

@@ -2,7 +2,7 @@
 import RFB from "@novnc/novnc";
 import { Keyboard } from "lucide-react";
 import { useCallback, useRef, useState } from "react";
-import { type InstanceRow, request, socketTarget } from "../../../api";
+import { type InstanceRow, request, socketUrlAndProtocols } from "../../../api";
 import { Button, Dialog, TextField } from "../../../ui";
 import { onAbort, openStreams, type Session, useSession } from "./session";
 import { Viewer } from "./Viewer";
@@ -71,7 +71,7 @@ export default function Screen({ instance }: { instance: InstanceRow }) {
       const { data: dataStreamPath, control, operation } = await openStreams(consoleRequest);
       onAbort(signal, () => control.close());
       if (signal.aborted || !element.current) return;
-      const { url, protocols } = socketTarget(dataStreamPath);
+      const { url, protocols } = socketUrlAndProtocols(dataStreamPath);
       const rfb = new RFB(element.current, url, { wsProtocols: protocols });
       const disconnect = () => rfb.disconnect();
       signal.addEventListener("abort", disconnect);

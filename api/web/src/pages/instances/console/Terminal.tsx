@@ -67,7 +67,11 @@ async function attach(
     interactive: true,
     "wait-for-websocket": true,
   };
-  const { data: dataSocketPath, control, operation } = await openStreams(
+  const {
+    data: dataSocketPath,
+    control,
+    operation,
+  } = await openStreams(
     isTextConsole
       ? request("post", "/1.0/instances/{name}/console", params, { ...size, type: "console", force })
       : request("post", "/1.0/instances/{name}/exec", params, { ...size, ...execOptions }),

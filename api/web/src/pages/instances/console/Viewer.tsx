@@ -1,8 +1,8 @@
 // The frame around an instance's terminal, text console or screen: the connection status, buttons, and the equivalent
-// `basalt` command, which `shell` formats as a command line.
+// `basalt` command, which `basaltCommandLine` formats as a command line.
 import { ExternalLink, RefreshCw } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, type Ref, useRef } from "react";
-import { shell } from "../../../actions";
+import { basaltCommandLine } from "../../../actions";
 import { hasCause, type InstanceRow } from "../../../api";
 import { Button, Command, capitalize, currentPath, ErrorNotice, href, resolveHref, Status } from "../../../ui";
 import type { useSession } from "./session";
@@ -74,7 +74,7 @@ export function Viewer({ instance: { name, project }, view, session, ref, comman
         onKeyDownCapture={releaseKeyboardOnShortcut}
       />
       <div className="desktop">
-        <Command text={shell([...command.slice(0, 2), "--project", project, ...command.slice(2)])} />
+        <Command text={basaltCommandLine([...command.slice(0, 2), "--project", project, ...command.slice(2)])} />
       </div>
     </div>
   );

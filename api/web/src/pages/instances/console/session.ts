@@ -1,6 +1,6 @@
 // The life cycle of a terminal, text console or screen session, which is an API operation with websockets.
 import { useEffect, useState } from "react";
-import { ApiError, type ApiRequest, finished, type Operation, openSocket, send } from "../../../api";
+import { ApiError, type ApiRequest, type Operation, openSocket, send, waitForOperation } from "../../../api";
 
 export interface Streams {
   /** The path of the data stream. */
@@ -42,8 +42,8 @@ export function useSession(connect: (session: Session) => Promise<void>) {
     const fail = (error: unknown) => reportState({ phase: "ended", error });
     const onEnd = (operation: Operation) => {
       reportState({ phase: "ended" });
-      // `finished` waits for the operation, and rejects with its error if it has failed.
-      if (!signal.aborted) finished(operation).catch(fail);
+      // `waitForOperation` waits for the operation, and rejects with its error if it has failed.
+      if (!signal.aborted) waitForOperation(operation).catch(fail);
     };
     reportState({ phase: "connecting" });
     connect({ signal, force: attempt.force, onOpen: () => reportState({ phase: "connected" }), onEnd }).catch(fail);

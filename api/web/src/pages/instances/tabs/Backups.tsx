@@ -31,8 +31,8 @@ function BackupFiles({ instance }: { instance: InstanceRow }) {
         rowKey={(row) => row.name}
         columns={[
           { title: "Name", value: (row) => row.name, grow: 1 },
-          { title: "Created", cell: (row) => <Time value={row.created_at} />, optional: 1 },
-          { title: "Expires", cell: (row) => <Time value={row.expires_at} />, optional: 2 },
+          { title: "Created", cell: (row) => <Time value={row.created_at} />, hideRank: 1 },
+          { title: "Expires", cell: (row) => <Time value={row.expires_at} />, hideRank: 2 },
           // A download needs the right to read the data of guests.
           useAccess().can("guest", project) && { title: "File", cell: (row) => renderDownloadButton(row.name) },
         ]}

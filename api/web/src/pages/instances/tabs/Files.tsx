@@ -109,13 +109,13 @@ function Directory({ instance, path }: { instance: InstanceRow; path: string }) 
             align: "end",
             width: 90,
           },
-          { title: "Mode", value: (row) => row.mode, mono: true, width: 80, optional: 2 },
-          { title: "Owner", value: (row) => `${row.uid}:${row.gid}`, mono: true, optional: 3 },
+          { title: "Mode", value: (row) => row.mode, mono: true, width: 80, hideRank: 2 },
+          { title: "Owner", value: (row) => `${row.uid}:${row.gid}`, mono: true, hideRank: 3 },
           {
             title: "Modified",
             value: (row) => row.modified,
             cell: (row) => <Time value={row.modified * 1000} never="–" />,
-            optional: 1,
+            hideRank: 1,
           },
         ]}
         menu={(row) => (

@@ -45,15 +45,15 @@ export function Snapshots({ instance }: { instance: InstanceRow }) {
           title: "Expires",
           value: (row) => Date.parse(row.expires_at),
           cell: (row) => <Time value={row.expires_at} />,
-          optional: 1,
+          hideRank: 1,
         },
-        { title: "Contents", value: (row) => (row.stateful ? "Disk and memory" : "Disk"), width: 140, optional: 3 },
+        { title: "Contents", value: (row) => (row.stateful ? "Disk and memory" : "Disk"), width: 140, hideRank: 3 },
         {
           title: "Size",
           value: (row) => row.size,
           cell: (row) => row.size > 0 && bytes(row.size),
           align: "end",
-          optional: 2,
+          hideRank: 2,
         },
       ]}
       toolbar={Boolean(snapshots.data?.length) && <ActionButton action={snapshotInstance} target={instance} />}
