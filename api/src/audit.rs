@@ -78,13 +78,13 @@ impl Recorder {
         for route in table {
             let verb = route.description.verb;
             let need = route.rules.need;
-            // `View` and `Inspect` are the rights to read. A POST that needs only one of them, for example to compute a
+            // `View` and `ViewCluster` are the rights to read. A POST that needs only one of them, for example to compute a
             // plan, is not a change.
-            let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::Inspect);
+            let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::ViewCluster);
             let facts = RouteFacts {
                 // Reading is recorded too if it needs access to a guest's console or data, or the right to change the
                 // cluster.
-                is_recorded: is_change || matches!(need, Need::Console | Need::Guest | Need::Cluster),
+                is_recorded: is_change || matches!(need, Need::Console | Need::GuestData | Need::EditCluster),
                 takes_project: route.description.parameters.contains(&Parameter::Project),
                 takes_json: route.description.request_bodies.iter().any(|(_, json_schema)| json_schema.is_some()),
                 takes_files: route.takes_files(),

@@ -19,7 +19,7 @@ pub(crate) const MAX_JSON_BYTES: usize = 1 << 20;
 /// Maximum number of bytes of an oversized body that are read and discarded before the request is refused.
 const MAX_DISCARDED_BYTES: usize = 256 << 20;
 /// Time that a JSON body may take to arrive.
-pub(crate) const BODY_DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reads a JSON body. The content type is ignored; an empty body and `null` count as `{}`.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Error> {
@@ -48,7 +48,7 @@ pub(crate) async fn read_bytes(body: Body, limit: usize) -> Result<Vec<u8>, Erro
         }
         if total_bytes > limit { Err(Error::TooLarge(limit)) } else { Ok(bytes) }
     };
-    tokio::time::timeout(BODY_DEADLINE, read_all).await.unwrap_or(Err(Error::Timeout))
+    tokio::time::timeout(BODY_TIMEOUT, read_all).await.unwrap_or(Err(Error::Timeout))
 }
 
 /// Reads and discards the rest of a body, up to `MAX_DISCARDED_BYTES`. If the connection is closed while the client is
@@ -64,7 +64,7 @@ pub(crate) async fn discard(body: &mut BodyDataStream) {
         }
     };
     // After a timeout the response is sent anyway, although the client may not receive it.
-    let _ = tokio::time::timeout(BODY_DEADLINE, read_to_end).await;
+    let _ = tokio::time::timeout(BODY_TIMEOUT, read_to_end).await;
 }
 
 /// Parses the bytes of a body as any JSON value; an empty body is `null`. Clients may send the content of a file

@@ -17,7 +17,7 @@ use axum::extract::Request;
 use basalt_service::identity::Identity;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::body::{BODY_DEADLINE, MAX_JSON_BYTES, read_bytes};
+use crate::body::{BODY_TIMEOUT, MAX_JSON_BYTES, read_bytes};
 use crate::error::Error;
 
 /// Size of the largest body that is read before the caller is identified, in bytes. It is also the limit for untrusted
@@ -35,7 +35,7 @@ pub(crate) async fn buffer_small_body(request: Request) -> Result<Request, Error
         return Ok(request);
     }
     let (head, body) = request.into_parts();
-    let bytes = tokio::time::timeout(BODY_DEADLINE, to_bytes(body, MAX_SMALL_BODY_BYTES)).await;
+    let bytes = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, MAX_SMALL_BODY_BYTES)).await;
     let bytes = bytes.map_err(|_| Error::Timeout)?.map_err(|_| Error::invalid("body", "ended early"))?;
     Ok(Request::from_parts(head, Body::from(bytes)))
 }
@@ -54,7 +54,7 @@ pub(crate) struct BodyBuffers {
 
 impl Default for BodyBuffers {
     fn default() -> Self {
-        BodyBuffers { free_bytes: Arc::new(Semaphore::new(CAPACITY_BYTES)), time_limit: BODY_DEADLINE }
+        BodyBuffers { free_bytes: Arc::new(Semaphore::new(CAPACITY_BYTES)), time_limit: BODY_TIMEOUT }
     }
 }
 
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn strangers_send_little() {
+    async fn untrusted_callers_may_send_only_small_bodies() {
         let bodies = BodyBuffers::default();
         let stranger = Identity::with_trust(Trust::Untrusted);
         assert!(bodies.read(&stranger, request(MAX_SMALL_BODY_BYTES)).await.is_ok());

@@ -151,7 +151,7 @@ impl HttpCall {
         let rules = parts.extensions.get::<Rules>().copied().ok_or(Error::NotTrusted)?;
         let pairs = Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|e| Error::invalid("query", e.body_text()))?;
-        if caller.is_revocable() && matches!(rules.need, Need::Console | Need::Guest) {
+        if caller.is_revocable() && matches!(rules.need, Need::Console | Need::GuestData) {
             // Refuses the caller if this member has had no leader for too long to know its current rights.
             isolation::check_rights_are_recent(&*api.tasks.cluster).await?;
         }
@@ -240,8 +240,8 @@ impl HttpCall {
     /// clients name their project in every request, even before they create it and after they have deleted it.
     async fn wait_for_project(&mut self) {
         // Restricted callers must not be able to discover which projects exist, unless they have the right to manage
-        // projects (`Need::Tenancy`).
-        let may_discover = self.caller.has_full_access() || self.caller.rights.has_anywhere(Need::Tenancy);
+        // projects (`Need::ManageTenants`).
+        let may_discover = self.caller.has_full_access() || self.caller.rights.has_anywhere(Need::ManageTenants);
         if self.query("project").is_some() && may_discover && self.project().is_err() {
             // Without a quorum, this member's state decides.
             let _ = self.refresh_with_quorum().await;

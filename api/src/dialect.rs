@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agents_are_distinguished() {
+    fn the_user_agent_selects_the_dialect() {
         let of = |agent: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(USER_AGENT, agent.parse().unwrap());
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn names_may_be_in_any_script() {
+    fn names_in_headers_may_be_any_utf8() {
         let mut headers = HeaderMap::new();
         assert_eq!(prefixed_utf8_header(&headers, "name"), Ok(""));
         for (bytes, name) in [("Bücher".as_bytes(), Some("Bücher")), (b"B\xfccher", None)] {

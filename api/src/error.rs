@@ -11,9 +11,11 @@ pub(crate) trait HttpError {
 impl HttpError for Error {
     fn status_code(&self) -> StatusCode {
         match self {
-            Error::Invalid { .. } | Error::Refused(_) | Error::NoCapacity { .. } | Error::LimitReached { .. } | Error::ConsoleInUse => {
-                StatusCode::BAD_REQUEST
-            }
+            Error::Invalid { .. }
+            | Error::Refused(_)
+            | Error::NoCapacity { .. }
+            | Error::LimitReached { .. }
+            | Error::ConsoleInUse => StatusCode::BAD_REQUEST,
             Error::NotTrusted | Error::Forbidden(_) => StatusCode::FORBIDDEN,
             Error::Unauthenticated(_) => StatusCode::UNAUTHORIZED,
             Error::TooManyRequests(_) => StatusCode::TOO_MANY_REQUESTS,

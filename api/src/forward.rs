@@ -120,8 +120,8 @@ mod tests {
             if let Some(consistency) = consistency {
                 let without_cluster = ServedWithoutCluster::Nobody;
                 request.extensions_mut().insert(Rules {
-                    access: Access::Admin,
-                    need: Need::Cluster,
+                    access: Access::Unrestricted,
+                    need: Need::EditCluster,
                     consistency,
                     served_without_cluster: without_cluster,
                 });

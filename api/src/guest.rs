@@ -167,7 +167,7 @@ impl Guest<'_> {
 
     /// Returns an image that is public, or that was cached when an instance was created.
     async fn export_image(&self, fingerprint: &str) -> Result<GuestResponse, Error> {
-        if !keys::has_guest_images(&self.config) || self.instance.spec.kind != Kind::Container {
+        if !keys::may_download_images_through_guest_api(&self.config) || self.instance.spec.kind != Kind::Container {
             return Err(Error::NotTrusted);
         }
         let key = Fingerprint::new(fingerprint)

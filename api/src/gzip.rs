@@ -22,11 +22,11 @@ const BLOCKING_THRESHOLD: usize = 128 * 1024;
 
 /// Whether to compress responses to a caller. `origin` is the kind of connection on which the request has arrived.
 pub(crate) fn should_compress(origin: Option<&Origin>, headers: &HeaderMap) -> bool {
-    !matches!(origin, None | Some(Origin::Unix { .. })) && is_accepted(headers)
+    !matches!(origin, None | Some(Origin::Unix { .. })) && accepts_gzip(headers)
 }
 
 /// Whether the caller accepts gzip.
-pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
     let codings = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
     let mut wildcard_accepts = None;
     for coding in codings {
@@ -92,19 +92,19 @@ mod tests {
     }
 
     #[test]
-    fn asks_are_read_as_the_standard_says() {
+    fn accept_encoding_is_parsed_as_the_standard_says() {
         for yes in ["gzip", "deflate, gzip", "gzip;q=0.5", "*", "GZIP", "br;q=1, gzip; q=0.1"] {
-            assert!(is_accepted(&headers(yes)), "{yes}");
+            assert!(accepts_gzip(&headers(yes)), "{yes}");
         }
         for no in ["", "identity", "gzip;q=0", "gzip;q=0, *", "*;q=0", "br", "gzip;q=x"] {
-            assert!(!is_accepted(&headers(no)), "{no}");
+            assert!(!accepts_gzip(&headers(no)), "{no}");
         }
         let remote: SocketAddr = "127.0.0.1:1".parse().unwrap();
         assert!(should_compress(Some(&Origin::Tls { certificate: None, remote }), &headers("gzip")));
         assert!(!should_compress(Some(&Origin::Unix { user: "root".into() }), &headers("gzip")));
     }
 
-    fn answer(content_type: &'static str, body: Body) -> Response {
+    fn response_with(content_type: &'static str, body: Body) -> Response {
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         response
@@ -114,7 +114,7 @@ mod tests {
     async fn long_texts_shrink_and_come_back_the_same() {
         for size in [5000, 500_000] {
             let text = "[\"instances\",1]".repeat(size / 15);
-            let response = compress_response(answer("application/json", Body::from(text.clone()))).await;
+            let response = compress_response(response_with("application/json", Body::from(text.clone()))).await;
             assert_eq!(response.headers()[CONTENT_ENCODING], "gzip");
             let packed = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
             assert!(packed.len() < text.len() / 10);
@@ -128,9 +128,9 @@ mod tests {
     async fn streams_small_and_other_bodies_are_left_alone() {
         let stream = futures_util::stream::iter(vec![Ok::<_, std::io::Error>(Bytes::from(vec![b'x'; 9000]))]);
         let others = [
-            answer("application/json", Body::from("{}")),
-            answer("application/octet-stream", Body::from(vec![0u8; 9000])),
-            answer("application/json", Body::from_stream(stream)),
+            response_with("application/json", Body::from("{}")),
+            response_with("application/octet-stream", Body::from(vec![0u8; 9000])),
+            response_with("application/json", Body::from_stream(stream)),
         ];
         for response in others {
             assert!(!compress_response(response).await.headers().contains_key(CONTENT_ENCODING));

@@ -92,7 +92,7 @@ bodies! {
     login::{ApiTokenPost, UserPost, UserReset},
     auth::{Group, GroupPut, IdentityPut, ProviderGroup, TlsPost},
     acl::{Acl, Put}, address_set::{AddressSet, Put}, backup::{Post, Rename}, certificate::{Post, Put},
-    backup_target::{Post, RestorePost, RunPost, VerifyPost}, balance::{Balancer, BalancerPut, Forward, ForwardPut},
+    backup_target::{Post, RestorePost, StartBackupPost, VerifyPost}, balance::{Balancer, BalancerPut, Forward, ForwardPut},
     cluster::{Certificate, Group, GroupPut, MemberName, MemberPut, MemberStatePost, Put, RebalancePost, WebCertificate},
     image::{Alias, AliasPut, ExportPost, Put}, image_metadata::{ImageMetadata, Patch},
     instance::{BulkState, Put, Rebuild, Rename, SnapshotPost, SnapshotPut, StatePut}, network::{Post, Put, Rename},

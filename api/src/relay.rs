@@ -38,7 +38,7 @@ use crate::applied;
 
 /// Query parameter that also requests the final events of recent operations. After a subscription was interrupted, the
 /// subscriber's clients may still be waiting for these events.
-pub(crate) const MISSED_PARAMETER: &str = "missed";
+pub(crate) const MISSED_EVENTS_PARAMETER: &str = "missed";
 /// Time that a subscription outlives the last listener.
 const LINGER_TIME: Duration = Duration::from_secs(15);
 /// Time that a listener waits for subscriptions to come up.
@@ -218,7 +218,7 @@ impl Relay {
     ) -> Result<WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>, String> {
         let query = "type=operation,lifecycle,logging,network-acl&all-projects=true";
         let request = Request::builder()
-            .uri(format!("/1.0/events?{query}&{MISSED_PARAMETER}={requests_missed_events}"))
+            .uri(format!("/1.0/events?{query}&{MISSED_EVENTS_PARAMETER}={requests_missed_events}"))
             .header(HOST, "basalt")
             .header(CONNECTION, "Upgrade")
             .header(UPGRADE, "websocket")

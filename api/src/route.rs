@@ -1,7 +1,7 @@
 //! Entry of the route table: everything about a path and verb, declared next to its handler.
 //!
 //! ```text
-//!  Route::put("/1.0/things/{name}", Access::Admin, Need::Cluster, put, "Replaces a thing.").takes::<thing::Put>()
+//!  Route::put("/1.0/things/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces a thing.").takes::<thing::Put>()
 //!               |                     |                            |     |                             |
 //!               +--> router <---------|----------------------------'     '--> OpenAPI document <-------'
 //!                                     '--> authorisation, and the test that tries every route as every caller
@@ -124,7 +124,7 @@ impl Route {
     }
 
     /// Also serves the route on the unix socket before this host is part of a cluster.
-    pub(crate) fn served_while_joining(mut self) -> Self {
+    pub(crate) fn served_on_unix_socket_without_cluster(mut self) -> Self {
         self.rules.served_without_cluster = ServedWithoutCluster::UnixSocket;
         self
     }

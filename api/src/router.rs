@@ -30,10 +30,10 @@ use crate::route::{Access, Need};
 use crate::rules::{Consistency, Rules, ServedWithoutCluster};
 use crate::{audit, body_buffer, gzip, merge, reply, routes, uninitialized};
 
-/// Rules for unknown paths. `Access::Projects` admits all trusted clients and refuses the others, so that untrusted
+/// Rules for unknown paths. `Access::Trusted` admits all trusted clients and refuses the others, so that untrusted
 /// callers do not learn whether a path exists.
 const UNKNOWN_PATH_RULES: Rules = Rules {
-    access: Access::Projects,
+    access: Access::Trusted,
     need: Need::Nothing,
     consistency: Consistency::Local,
     served_without_cluster: ServedWithoutCluster::Nobody,

@@ -65,7 +65,7 @@ mod tests {
     /// `Merged` runs the handler again after a concurrent change, and `Optimistic` does the same but starts from this
     /// member's state. `Serialized` changes run one at a time.
     #[test]
-    fn changes_that_cross_are_merged_or_take_turns() {
+    fn concurrent_changes_are_merged_or_serialized() {
         let table = all();
         let of = |verb: Verb, path: &str| {
             let route = table.iter().find(|route| route.description.verb == verb && route.path == path);

@@ -42,7 +42,7 @@ async fn serve(State(directory): State<Arc<Path>>, request: Request, next: Next)
     let path = request.uri().path();
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let response = match path.strip_prefix(ROOT) {
-        Some(name) if is_read => respond_with_page(&directory, name, gzip::is_accepted(request.headers())).await,
+        Some(name) if is_read => respond_with_page(&directory, name, gzip::accepts_gzip(request.headers())).await,
         Some(_) => (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response(),
         None if is_read && (path == "/ui" || path == "/" && is_browser(request.headers())) => {
             Redirect::temporary(ROOT).into_response()

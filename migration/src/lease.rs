@@ -15,13 +15,13 @@ use basalt_model::{NodeId, Version};
 use basalt_runtime::host_info;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::lease::rules::{Grant, Grants, Lease, Permission};
+use crate::lease::rules::{Grant, Grants, MemberLease, Permission};
 
 /// The lease of this member, and the leases that it has granted to others.
 #[derive(Debug)]
 pub struct Leases {
     grants: Mutex<Grants>,
-    local_lease: Mutex<Lease>,
+    local_lease: Mutex<MemberLease>,
 }
 
 impl Default for Leases {

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_vm_is_paused_for_one_disk_at_a_time() {
+    async fn the_lock_is_exclusive_per_guest() {
         let paused = PauseLocks::default();
         let [one, other] = [1, 2].map(|id| InstanceId(Uuid::from_u128(id)));
         let first = paused.lock(one).await;

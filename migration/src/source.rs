@@ -13,7 +13,7 @@ use basalt_step::{Pass, StepError};
 
 use crate::context::Context;
 use crate::source::vm::abort;
-use crate::vm_transport::OutgoingId;
+use crate::vm_transport::OutgoingMigrationId;
 
 /// Runs one pass for an instance that is being moved away and must stop running on this member. A VM that moves with
 /// its memory is handled by the module `vm`.
@@ -25,7 +25,7 @@ pub async fn pass(ctx: &Context, view: &ClusterState, instance: &Instance, curre
         // `Paused` is a stage of sending a VM with its memory (see `vm`). The instance's task does not run during that
         // transfer, so an earlier agent process must have set this stage.
         Some(LiveStage::Paused) => {
-            abort(ctx, OutgoingId { id, target_epoch }, "the agent of the source member was restarted").await;
+            abort(ctx, OutgoingMigrationId { id, target_epoch }, "the agent of the source member was restarted").await;
             return Pass::Again;
         }
         // The cluster has declared this member lost. The guest was killed when the lease ended, or the operator has

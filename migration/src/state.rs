@@ -1,7 +1,7 @@
 //! In-memory state of this member's migrations, and of the guests that its lease guard watches. The methods of these
 //! types are in the modules that use them.
 
-use crate::vm_transport::{Line, OutgoingId};
+use crate::vm_transport::{ConnectionPurpose, OutgoingMigrationId};
 use basalt_driver::ByteStream;
 use basalt_model::{Epoch, InstanceId};
 use std::collections::BTreeMap;
@@ -39,12 +39,12 @@ pub struct GuardedGuests {
     pub(super) is_managing_instances: AtomicBool,
 }
 
-/// The connections that the target has opened for one live migration, by their purpose (`Line`).
-pub(super) type MigrationConnections = BTreeMap<Line, Box<dyn ByteStream>>;
+/// The connections that the target has opened for one live migration, by their purpose (`ConnectionPurpose`).
+pub(super) type MigrationConnections = BTreeMap<ConnectionPurpose, Box<dyn ByteStream>>;
 
 /// Outgoing live migrations for which the target has not opened all connections yet.
 #[derive(Default)]
-pub struct OutgoingMigrations(pub(super) Mutex<BTreeMap<OutgoingId, MigrationConnections>>);
+pub struct OutgoingMigrations(pub(super) Mutex<BTreeMap<OutgoingMigrationId, MigrationConnections>>);
 
 impl std::fmt::Debug for OutgoingMigrations {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

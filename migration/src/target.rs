@@ -49,7 +49,13 @@ pub async fn pass(agent: &Arc<dyn Agent>, view: &StateView, instance: &Instance,
     let has_arrived = ctx.arrived_instances.contains(instance.id, current_move.target_epoch);
     let receive_result = if has_arrived { Ok(()) } else { receive_instance(agent, view, instance, current_move).await };
     let command = match receive_result {
-        Ok(()) if !ctx.arrived_instances.record_and_check_group(view, instance, current_move.target_epoch) => {
+        Ok(())
+            if !ctx.arrived_instances.record_arrival_and_check_all_arrived(
+                view,
+                instance,
+                current_move.target_epoch,
+            ) =>
+        {
             return Pass::Done;
         }
         Ok(()) if current_move.stage() == Some(LiveStage::Lost) => {

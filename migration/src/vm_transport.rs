@@ -23,13 +23,13 @@ use basalt_step::StepError;
 
 /// A VM migration as seen by the source: the instance, and the target's epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OutgoingId {
+pub struct OutgoingMigrationId {
     pub id: InstanceId,
     pub target_epoch: Epoch,
 }
 
 /// The multifd settings: parallel connections for memory pages. The target chooses them, and tells the source with
-/// [`Line::Memory`].
+/// [`ConnectionPurpose::Memory`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Channels {
     pub count: u8,
@@ -38,7 +38,7 @@ pub struct Channels {
 
 /// The purpose of a connection between the QEMU processes of the source and the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Line {
+pub enum ConnectionPurpose {
     /// The main migration stream.
     Memory(Channels),
     /// One of the multifd channels.
@@ -49,16 +49,16 @@ pub enum Line {
     Volume(usize),
 }
 
-impl Line {
+impl ConnectionPurpose {
     /// Returns the name that stands for this purpose in the URL path of the request that opens the connection.
     pub fn name(self) -> String {
         match self {
-            Line::Memory(Channels { count: 0, .. }) => "memory".to_owned(),
-            Line::Memory(Channels { count, compress: false }) => format!("memory{count}"),
-            Line::Memory(Channels { count, compress: true }) => format!("memory{count}-zstd"),
-            Line::Channel(number) => format!("channel{number}"),
-            Line::RootDisk => "disk".to_owned(),
-            Line::Volume(number) => format!("volume{number}"),
+            ConnectionPurpose::Memory(Channels { count: 0, .. }) => "memory".to_owned(),
+            ConnectionPurpose::Memory(Channels { count, compress: false }) => format!("memory{count}"),
+            ConnectionPurpose::Memory(Channels { count, compress: true }) => format!("memory{count}-zstd"),
+            ConnectionPurpose::Channel(number) => format!("channel{number}"),
+            ConnectionPurpose::RootDisk => "disk".to_owned(),
+            ConnectionPurpose::Volume(number) => format!("volume{number}"),
         }
     }
 
@@ -66,17 +66,17 @@ impl Line {
     pub fn from_name(name: &str) -> Option<Self> {
         let number: usize = name.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap_or(0);
         let count = u8::try_from(number).unwrap_or(0);
-        let memory = [false, true].map(|compress| Line::Memory(Channels { count, compress }));
+        let memory = [false, true].map(|compress| ConnectionPurpose::Memory(Channels { count, compress }));
         memory
             .into_iter()
-            .chain([Line::Channel(count), Line::RootDisk, Line::Volume(number)])
+            .chain([ConnectionPurpose::Channel(count), ConnectionPurpose::RootDisk, ConnectionPurpose::Volume(number)])
             .find(|purpose| purpose.name() == name)
     }
 }
 
 /// Returns the device names of the storage volumes that a VM writes to and that are copied. Each needs a
-/// [`Line::Volume`]. The list does not change during the move.
-pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, current_move: &Move) -> Vec<String> {
+/// [`ConnectionPurpose::Volume`]. The list does not change during the move.
+pub(super) fn copied_writable_disks(view: &ClusterState, instance: &Instance, current_move: &Move) -> Vec<String> {
     let attached_volumes = layout::attached_volumes(view, current_move.from, instance).into_iter();
     let copied_disks = attached_volumes.filter(|(_, disk, volume)| {
         let is_copied = view.instance_moving_volume(volume.id).is_some() && !view.is_shared_pool(&volume.pool);
@@ -90,19 +90,24 @@ pub(super) fn written_volumes(view: &ClusterState, instance: &Instance, current_
 pub trait VmTransport: Send + Sync + std::fmt::Debug {
     /// Asks the source for the record of the virtual hardware that the VM keeps across restarts. Returns `None` if the
     /// VM has no such record.
-    async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError>;
+    async fn hardware(&self, owner: NodeId, migration_id: OutgoingMigrationId) -> Result<Option<String>, StepError>;
 
     /// Asks the source for its engine's description of the running VM, from which the target starts a matching QEMU.
     ///
     /// # Errors
     /// [`StepError::Refused`] if the VM cannot be live-migrated.
-    async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError>;
+    async fn describe(&self, owner: NodeId, migration_id: OutgoingMigrationId) -> Result<String, StepError>;
 
     /// Asks the source how many rounds of disk changes it has copied for an outgoing VM. `None` if it does not answer.
     async fn rounds(&self, owner: NodeId, id: InstanceId) -> Option<Rounds>;
 
     /// Opens a connection to the source's QEMU.
-    async fn open(&self, owner: NodeId, migration_id: OutgoingId, purpose: Line) -> io::Result<Box<dyn ByteStream>>;
+    async fn open(
+        &self,
+        owner: NodeId,
+        migration_id: OutgoingMigrationId,
+        purpose: ConnectionPurpose,
+    ) -> io::Result<Box<dyn ByteStream>>;
 }
 
 #[cfg(test)]
@@ -111,17 +116,20 @@ mod tests {
 
     #[test]
     fn connection_purposes_keep_their_names() {
-        let memory = |count, compress| Line::Memory(Channels { count, compress });
+        let memory = |count, compress| ConnectionPurpose::Memory(Channels { count, compress });
         for (name, purpose) in [
             ("memory", memory(0, false)),
             ("memory2", memory(2, false)),
             ("memory16-zstd", memory(16, true)),
-            ("channel0", Line::Channel(0)),
-            ("disk", Line::RootDisk),
-            ("volume300", Line::Volume(300)),
+            ("channel0", ConnectionPurpose::Channel(0)),
+            ("disk", ConnectionPurpose::RootDisk),
+            ("volume300", ConnectionPurpose::Volume(300)),
         ] {
-            assert_eq!((purpose.name().as_str(), Line::from_name(name)), (name, Some(purpose)));
+            assert_eq!((purpose.name().as_str(), ConnectionPurpose::from_name(name)), (name, Some(purpose)));
         }
-        assert_eq!(["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(Line::from_name), [None; 5]);
+        assert_eq!(
+            ["hardware", "memory0", "memory300", "memory2-lz4", "volume"].map(ConnectionPurpose::from_name),
+            [None; 5]
+        );
     }
 }

@@ -18,7 +18,7 @@ use basalt_model::decision::warning;
 use basalt_model::keys::cluster::{ACME_AGREE_TOS, ACME_DOMAIN};
 use basalt_model::keys::member::CORE_WEB_ADDRESS;
 use basalt_model::secrets::WebCertificate;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Cluster, Command, Generation, StateView, WarningId};
 use basalt_port::https::Https;
 use basalt_runtime::clock::Clock;
@@ -106,10 +106,11 @@ impl Controller for WebCertificates {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         // The URL of the object that the warning is about.
         let entity = "/1.0/cluster/web-certificate".to_owned();
-        let cause = Cause { kind: Kind::WebCertificate, project: None, entity, node: None };
-        let problems: BTreeMap<Cause, String> = self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
+        let cause = WarningKey { kind: Kind::WebCertificate, project: None, entity, node: None };
+        let problems: BTreeMap<WarningKey, String> =
+            self.renew(view).await.map(|why| (cause, why)).into_iter().collect();
         let view = self.cluster.view();
-        let is_certificate_cause = |cause: &Cause| cause.kind == Kind::WebCertificate;
+        let is_certificate_cause = |cause: &WarningKey| cause.kind == Kind::WebCertificate;
         let warnings = warning::update_commands(&view, &problems, is_certificate_cause, self.clock.now(), || {
             WarningId(uuid::Uuid::new_v4())
         });
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     /// Returns a certificate for the first 90 days of 2030, and a function from a day of 2030 to its Unix time.
-    fn quarter() -> (WebCertificate, impl Fn(i64) -> i64) {
+    fn certificate_for_90_days() -> (WebCertificate, impl Fn(i64) -> i64) {
         let mut params = rcgen::CertificateParams::default();
         (params.not_before, params.not_after) = (rcgen::date_time_ymd(2030, 1, 1), rcgen::date_time_ymd(2030, 4, 1));
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
@@ -162,14 +163,14 @@ mod tests {
 
     #[test]
     fn renewal_is_due_at_two_thirds_and_for_another_order() {
-        let (certificate, day) = quarter();
+        let (certificate, day) = certificate_for_90_days();
         assert_eq!([59, 60, 91].map(|n| needs_renewal(&certificate, "a", day(n))), [false, true, true]);
         assert!(needs_renewal(&certificate, "b", day(1)));
     }
 
     #[test]
     fn expiry_is_announced_two_weeks_ahead() {
-        let (certificate, day) = quarter();
+        let (certificate, day) = certificate_for_90_days();
         assert_eq!(expiry_warning(&certificate, day(75)), None);
         assert!(expiry_warning(&certificate, day(76)).unwrap().contains("valid until 2030-04-01"));
     }

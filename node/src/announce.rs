@@ -68,7 +68,7 @@ impl HostCapabilities {
     }
 
     /// Returns the best CPU model that a VM can have on this host; `None` without KVM.
-    async fn cpu(&self) -> Option<CpuModel> {
+    async fn best_vm_cpu(&self) -> Option<CpuModel> {
         self.vm_driver.as_ref()?.migratable()?.host_cpu().await
     }
 
@@ -138,7 +138,7 @@ async fn announce_changes(
                 announcement.ovn_chassis = chassis.clone().or_else(|| recorded_announcement.ovn_chassis.clone());
                 announcement.emulates_vms = capabilities.emulates_vms;
                 announcement.vm_capabilities = vm_capabilities;
-                announcement.best_vm_cpu = capabilities.cpu().await;
+                announcement.best_vm_cpu = capabilities.best_vm_cpu().await;
                 if announcement == recorded_announcement && !is_announcement_awaited {
                     return true;
                 }

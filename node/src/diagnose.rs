@@ -140,7 +140,7 @@ impl HostDiagnostics for Diagnostics {
     }
 
     async fn diagnose(&self, network: &Network, hosts: &BTreeMap<String, Host>) -> Vec<Finding> {
-        self.examine(network, hosts).await
+        self.examine_network(network, hosts).await
     }
 
     async fn can_trace(&self) -> bool {

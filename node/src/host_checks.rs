@@ -60,7 +60,7 @@ pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
         Checkup { findings: vec![finding], ..Checkup::default() }
     });
     if let Some(clock_finding) = clock_result {
-        checkup.add("clocks", clock_finding);
+        checkup.record_check("clocks", clock_finding);
     }
     checkup
 }
@@ -68,11 +68,11 @@ pub async fn examine(host: Host, runner: &dyn CommandRunner) -> Checkup {
 fn run_file_checks(host: &Host) -> Checkup {
     let mut checkup = Checkup::default();
     for (name, check) in CHECKS {
-        checkup.add(name, check(host));
+        checkup.record_check(name, check(host));
     }
     // On a member, the agent checks the actual firewall rules against its networks instead.
     if !host.is_member {
-        checkup.add("firewall", system::firewalls(host));
+        checkup.record_check("firewall", system::firewalls(host));
     }
     checkup
 }

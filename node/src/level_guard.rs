@@ -156,10 +156,10 @@ fn is_exempt(request: &Request) -> bool {
 /// failovers. A leader grants leases only after it has committed the beginning of a round (a numbered series of
 /// failover decisions), so rounds are begun even then.
 #[derive(Debug)]
-pub(crate) struct LeasesFirst(pub(crate) Failover);
+pub(crate) struct LevelGuardedFailover(pub(crate) Failover);
 
 #[async_trait]
-impl Controller for LeasesFirst {
+impl Controller for LevelGuardedFailover {
     async fn run_pass(&mut self, view: &StateView) -> Wake {
         if view.feature_level >= LEVEL_10 {
             return self.0.run_pass(view).await;
@@ -230,7 +230,7 @@ mod tests {
         old.announced.feature_level = 2;
         state.members.insert(old.id, old);
         // Makes `cluster.view()` return the modified state.
-        cluster.lag(Some(StateView::new(view.version, Arc::new(state))));
+        cluster.set_outdated_view(Some(StateView::new(view.version, Arc::new(state))));
         let guard = RequestGuard::new(cluster);
 
         let (status, text) =

@@ -9,7 +9,7 @@ use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-pub use recent::recent;
+pub use recent::recent_lines;
 
 /// Number of lines that may wait to be written. Further lines are dropped.
 const BACKLOG: usize = 10_000;

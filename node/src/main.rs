@@ -60,7 +60,7 @@ fn start() -> anyhow::Result<()> {
         // the very reason why no agent is running that could stop the guests.
         Err(error) if flags.stop_guests => {
             eprintln!("basaltd: stopping the guests despite this error: {error:#}");
-            Config::try_from(flags.override_file(Raw::salvage_guest_settings(&text)))?
+            Config::try_from(flags.override_file_settings(Raw::salvage_guest_settings(&text)))?
         }
         config => config?,
     };
@@ -160,5 +160,5 @@ fn read_config_file(flags: &Flags) -> anyhow::Result<String> {
 
 fn parse_config(flags: &Flags, text: &str) -> anyhow::Result<Config> {
     let file = toml::from_str(text).with_context(|| config_path(flags).display().to_string())?;
-    Ok(Config::try_from(flags.override_file(file))?)
+    Ok(Config::try_from(flags.override_file_settings(file))?)
 }

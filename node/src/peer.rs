@@ -37,13 +37,13 @@ const HEARTBEAT: &str = "/internal/heartbeat";
 const HISTORY: &str = "/internal/history/{id}";
 const IMAGE_FILE: &str = "/internal/images/{fingerprint}/{part}";
 /// The live states, such as resource usage, of a member's guests.
-const LIVE: &str = "/internal/live";
+const LIVE_STATES_PATH: &str = "/internal/live";
 /// The number of precopy rounds of each volume that a member sends.
 const ROUNDS: &str = "/internal/rounds";
 /// The ages of the standby copies that a member keeps.
-const STANDBYS: &str = "/internal/standbys";
+const STANDBY_AGES: &str = "/internal/standbys";
 /// Takes the snapshots of an instance group for the next update of its standby copies.
-const STANDBY_STATES: &str = "/internal/standbys/states";
+const STANDBY_SNAPSHOTS: &str = "/internal/standbys/states";
 /// Opens a connection for a volume transfer.
 const STREAMS: &str = "/internal/streams";
 /// The network traffic of a member's guests in one month, by project.
@@ -55,13 +55,13 @@ const VM_DESCRIPTION: &str = "/internal/machines/{id}/{epoch}";
 /// Returns the record of the virtual hardware that a VM keeps across restarts, for the target of its move.
 const VM_HARDWARE: &str = "/internal/machines/{id}/{epoch}/hardware";
 /// Opens one connection of a live migration; `{line}` names what it carries, such as the memory or a disk.
-const VM_LINE: &str = "/internal/machines/{id}/{epoch}/{line}";
+const VM_MIGRATION_CONNECTION: &str = "/internal/machines/{id}/{epoch}/{line}";
 /// Asks the target of a move about its standby copy of a volume.
-const VOLUME_COPY: &str = "/internal/volumes/{id}/copy/{pool}";
+const VOLUME_STANDBY_COPY: &str = "/internal/volumes/{id}/copy/{pool}";
 /// The bytes that a move of a volume to the member `{to}` would send.
 const VOLUME_ESTIMATE: &str = "/internal/volumes/{id}/estimate/{to}/{pool}";
 /// The smallest size that a root disk can have.
-const VOLUME_LEAST_SIZE: &str = "/internal/volumes/{id}/least-size";
+const VOLUME_MINIMUM_SIZE: &str = "/internal/volumes/{id}/least-size";
 const VOLUME_USAGE: &str = "/internal/volumes/{id}/usage";
 /// Route of the public port.
 const JOIN: &str = "/internal/join";

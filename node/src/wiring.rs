@@ -27,7 +27,7 @@ use basalt_runtime::{HostRunner, OnPanic, Shutdown, Supervisor};
 use crate::ca_rotation::Credentials;
 use crate::config::Config;
 use crate::peer::heartbeat::unheard;
-use crate::recover::keep::LAST_ROUND_TIMEOUT;
+use crate::recover::keep::FINAL_RECORD_WRITE_TIMEOUT;
 use build::{BuiltNode, build, raft_options};
 pub use doctor::doctor;
 
@@ -57,7 +57,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     }
     let listeners = listen::open(&config, &api, &raft, &services).await?;
     guest_api::start(&api, &services);
-    hand_over_when_unreachable(&raft, &services);
+    transfer_leadership_when_unreachable(&raft, &services);
     let credentials =
         Credentials { raft: raft.clone(), peers: services.peers.clone(), cluster_tls: listeners.cluster_tls.clone() };
     member::start_when_identified(services, identity, credentials);
@@ -74,7 +74,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     tracing::info!("stopping; guests {}", if is_host_stopping { "stop with their host" } else { "keep running" });
     suspend_failover(&*cluster, supervisor.shutdown(), &config.state_dir).await;
     tokio::join!(raft.announce_shutdown(), raft.transfer_leadership());
-    let drain_timeout = if guard::process_state(&config.state_dir).await == guard::Presence::Alive {
+    let drain_timeout = if guard::process_state(&config.state_dir).await == guard::GuardState::Alive {
         SHORT_DRAIN_TIMEOUT
     } else {
         DRAIN_TIMEOUT
@@ -85,7 +85,7 @@ pub async fn run(config: Config, shutdown: Shutdown) -> anyhow::Result<()> {
     // Write the last recovery records while Raft still runs: a shared pool may need Raft to confirm that this member
     // holds a volume.
     records_shutdown.cancel();
-    let _ = records_shutdown.wait_until_finished(LAST_ROUND_TIMEOUT).await;
+    let _ = records_shutdown.wait_until_finished(FINAL_RECORD_WRITE_TIMEOUT).await;
     let state = cluster.view();
     raft.shutdown().await;
     if let Err(names) = supervisor.drain(drain_timeout).await {
@@ -203,7 +203,7 @@ pub fn restore_state(config: &Config, file: &Path, members: &[String]) -> anyhow
 }
 
 /// Starts the task that transfers the leadership if the other voters cannot reach this member.
-fn hand_over_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Services) {
+fn transfer_leadership_when_unreachable(raft: &Arc<RaftCluster>, services: &member::Services) {
     // An "unheard" leader is one whose cluster port the other voters cannot reach.
     let watch_task = unheard::run(raft.clone(), services.peers.clone(), services.heartbeats.clone());
     let shutdown_token = services.supervisor.shutdown().token();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_agent::metrics::AgentMetrics;
 use basalt_backup::metrics::BackupMetrics;
 use basalt_controller::metrics::{FailoverMetrics, NetworkMetrics, SchedulerMetrics};
-use basalt_model::backup_target::{BackupTarget, Verified};
+use basalt_model::backup_target::{BackupTarget, TrialRestoreResult};
 use basalt_model::{ClusterState, PoolName, Timestamp, testing};
 use basalt_pools::metrics::PoolMetrics;
 use prometheus::Registry;
@@ -24,7 +24,7 @@ fn names_are_what_they_were() {
     pools.set_health(&pool, true, 0);
     let backups = BackupMetrics::register(&registry).unwrap();
     let mut state = ClusterState::default();
-    let verified = Some(Verified { ended_at: Timestamp(1), restored_name: String::new(), failure: None });
+    let verified = Some(TrialRestoreResult { ended_at: Timestamp(1), restored_name: String::new(), failure: None });
     let backup_target = BackupTarget { last_trial_restore: verified, ..testing::backup_target("nas") };
     state.backup_targets.insert(backup_target.name.clone(), backup_target);
     let mut volume = testing::volume("default", "mail");

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_controller::metrics::NetworkMetrics;
-use basalt_controller::network::{Connector, Findings, LogicalNetworks, WrittenVersion};
+use basalt_controller::network::{Connector, LogicalNetworks, WarningMessages, WrittenVersion};
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, NetworkCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, StopMode};
 use basalt_model::network::{Network, NetworkKind};
@@ -33,7 +33,7 @@ struct Leader {
     cluster: Arc<LocalCluster>,
     northbound: Arc<FakeNorthbound>,
     metrics: NetworkMetrics,
-    found: watch::Receiver<Findings>,
+    found: watch::Receiver<WarningMessages>,
     written: Arc<WrittenVersion>,
     shutdown: Shutdown,
 }
@@ -55,7 +55,7 @@ impl Leader {
         let shutdown = Shutdown::new();
         let supervisor = Supervisor::new(shutdown.clone());
         let metrics = NetworkMetrics::register(&prometheus::Registry::new()).unwrap();
-        let (findings, found) = watch::channel(Findings::new());
+        let (findings, found) = watch::channel(WarningMessages::new());
         let written = Arc::new(WrittenVersion::default());
         let networks = LogicalNetworks::new(cluster.clone(), connect, metrics.clone(), findings, written.clone());
         let running = basalt_controller::run(networks, cluster.clone(), shutdown.clone());

@@ -25,7 +25,8 @@ use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
 use basalt_transfer::volume::VolumeTransport;
 use basalt_transfer::{
-    FetchOptions, Refusal, Sessions, StreamFormat, Target, TemporarySnapshots, VolumeExport, VolumeProvider, fetch,
+    DestinationVolume, FetchOptions, Refusal, Sessions, StreamFormat, TemporarySnapshots, VolumeExport, VolumeProvider,
+    fetch,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -146,7 +147,7 @@ async fn volumes_come_on_connections_that_are_upgraded() {
     let to = NewVolume::custom(id, Epoch(1), Content::Files, None);
     let selection = Selection { content_point: Point::Now, snapshots: Vec::new() };
     let options = FetchOptions { source_volume: id, epoch: Epoch(1), target_epoch: None, selection, rate_limit: None };
-    let target = Target {
+    let target = DestinationVolume {
         store: &store,
         error_context: "p",
         new_volume: &to,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use basalt_controller::Controller;
 use basalt_controller::backup_schedule::BackupSchedule;
-use basalt_controller::network::Findings;
+use basalt_controller::network::WarningMessages;
 use basalt_controller::warnings::ClusterWarnings;
 use basalt_model::backup_target::BackupTarget;
 use basalt_model::command::{
@@ -51,10 +51,10 @@ fn report(volume: &CustomVolume, report: Report) -> Command {
 
 /// Returns the open warnings after a pass of the leader.
 async fn warnings(cluster: &Arc<LocalCluster>) -> String {
-    warnings_with(cluster, watch::channel(Findings::new()).1).await
+    warnings_with(cluster, watch::channel(WarningMessages::new()).1).await
 }
 
-async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<Findings>) -> String {
+async fn warnings_with(cluster: &Arc<LocalCluster>, backups: watch::Receiver<WarningMessages>) -> String {
     let networks = watch::channel(Default::default()).1;
     ClusterWarnings {
         cluster: cluster.clone(),

@@ -133,7 +133,7 @@ impl Northbound for FakeNorthbound {
         match inner.availability {
             Availability::Down => Err(unreachable_error()),
             Availability::Up | Availability::LosesReplies => {
-                Ok(Snapshot { version, epoch: 1, northd_release: None, tables: Arc::new(inner.tables.clone()) })
+                Ok(Snapshot { version, link_number: 1, northd_release: None, tables: Arc::new(inner.tables.clone()) })
             }
         }
     }

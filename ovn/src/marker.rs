@@ -24,7 +24,7 @@ const TERM_KEY: &str = "basalt_term";
 
 /// Which Raft term holds the marker, relative to the caller's term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Holder {
+pub enum MarkerStatus {
     /// The caller's term.
     Ours,
     /// An earlier term, or none.
@@ -45,13 +45,13 @@ fn external_ids(cluster_id: Uuid, term: u64) -> Datum {
 }
 
 /// Compares the term in `marker` with `term`. An unreadable marker counts as free.
-pub fn holder(cluster_id: Uuid, term: u64, marker: Option<&Row>) -> Holder {
+pub fn status_for_term(cluster_id: Uuid, term: u64, marker: Option<&Row>) -> MarkerStatus {
     let ids = marker.and_then(|row| row.get("external_ids"));
     let stored_term: Option<u64> = ids.and_then(|ids| ids.get(TERM_KEY)).and_then(|text| text.parse().ok());
     match stored_term {
-        Some(stored_term) if stored_term > term => Holder::LaterTerm(stored_term),
-        Some(_) if ids == Some(&external_ids(cluster_id, term)) => Holder::Ours,
-        Some(_) | None => Holder::Free,
+        Some(stored_term) if stored_term > term => MarkerStatus::LaterTerm(stored_term),
+        Some(_) if ids == Some(&external_ids(cluster_id, term)) => MarkerStatus::Ours,
+        Some(_) | None => MarkerStatus::Free,
     }
 }
 

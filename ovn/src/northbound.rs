@@ -42,8 +42,8 @@ impl Release {
 pub struct Snapshot {
     /// The version to pass to [`Northbound::changed`].
     pub version: u64,
-    /// The number of the connection over which the snapshot was received. It is unrelated to an instance's epoch.
-    pub epoch: u64,
+    /// The number of the connection over which the snapshot was received.
+    pub link_number: u64,
     /// The release of the northd that reads the database, if known.
     pub northd_release: Option<Release>,
     pub tables: Arc<dyn RowSource>,

@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::Error;
 use crate::diff::{Change, Fault, Transaction, diff};
-use crate::marker::{self, Holder};
+use crate::marker::{self, MarkerStatus};
 use crate::nb::Rows;
 use crate::northbound::{Northbound, Snapshot};
 use crate::ovsdb::op::Operation;
@@ -78,7 +78,7 @@ pub struct Reconciler {
 struct CleanSnapshot {
     version: u64,
     /// The number of the connection over which the snapshot was received.
-    epoch: u64,
+    link_number: u64,
     term: u64,
     desired: Arc<Rows>,
 }
@@ -102,8 +102,8 @@ impl Reconciler {
         let mut report = PassReport::default();
         let mut snapshot = northbound.snapshot()?;
         let matches_snapshot = |clean_snapshot: &CleanSnapshot| {
-            (clean_snapshot.version, clean_snapshot.epoch, clean_snapshot.term)
-                == (snapshot.version, snapshot.epoch, term)
+            (clean_snapshot.version, clean_snapshot.link_number, clean_snapshot.term)
+                == (snapshot.version, snapshot.link_number, term)
         };
         let clean_snapshot = self.last_clean_snapshot.take().filter(matches_snapshot);
         if clean_snapshot.as_ref().is_some_and(|clean_snapshot| Arc::ptr_eq(&clean_snapshot.desired, &desired)) {
@@ -122,8 +122,9 @@ impl Reconciler {
             plan = plan_changes(self.cluster_id, &snapshot, &desired, None).await?;
         }
         if plan.is_empty() {
-            let Snapshot { version, epoch, .. } = snapshot;
-            self.last_clean_snapshot = Some(CleanSnapshot { version, epoch, term, desired: Arc::clone(&desired) });
+            let Snapshot { version, link_number, .. } = snapshot;
+            self.last_clean_snapshot =
+                Some(CleanSnapshot { version, link_number, term, desired: Arc::clone(&desired) });
         }
         for transaction in plan {
             self.execute(northbound, &snapshot, transaction, term, &desired, &mut report).await?;
@@ -142,11 +143,11 @@ impl Reconciler {
         term: u64,
     ) -> Result<bool, PassError> {
         let marker_row = snapshot.leader_marker(self.cluster_id);
-        match marker::holder(self.cluster_id, term, marker_row) {
-            Holder::Ours => Ok(false),
-            Holder::LaterTerm(term) => Err(PassError::Superseded { term }),
+        match marker::status_for_term(self.cluster_id, term, marker_row) {
+            MarkerStatus::Ours => Ok(false),
+            MarkerStatus::LaterTerm(term) => Err(PassError::Superseded { term }),
             // No leader holds the marker, or one of an earlier term does.
-            Holder::Free => {
+            MarkerStatus::Free => {
                 northbound
                     .transact(snapshot, marker::claim_operations(self.cluster_id, term, marker_row))
                     .await

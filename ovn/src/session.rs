@@ -96,7 +96,7 @@ pub enum Status {
         /// The connected server.
         remote: Remote,
         /// The number of the link; it increases with every new link.
-        epoch: u64,
+        link_number: u64,
         /// The database's schema.
         schema: Arc<Schema>,
     },
@@ -106,7 +106,7 @@ impl Status {
     /// The number of the current link.
     pub fn link_number(&self) -> Option<u64> {
         match self {
-            Status::Up { epoch, .. } => Some(*epoch),
+            Status::Up { link_number, .. } => Some(*link_number),
             Status::Down { .. } => None,
         }
     }

@@ -144,7 +144,7 @@ impl Southbound {
         let ports: Vec<Operation> = ports.collect();
         // A network that northd has not translated yet has no datapath. An empty transaction would be pointless.
         let ports = if ports.is_empty() { Vec::new() } else { self.session.transact(ports).await? };
-        Ok(read(chassis_results, &ports))
+        Ok(parse_bindings(chassis_results, &ports))
     }
 
     /// The health of the backends at these addresses, in the network whose rows have the prefix `prefix`.
@@ -194,7 +194,7 @@ fn existing_columns<'a>(schema: &Schema, table: &str, columns: &[&'a str]) -> Ve
 }
 
 /// `chassis_results` holds the rows of `Chassis`, `Encap`, `SB_Global` and `Chassis_Private`, in this order.
-fn read(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
+fn parse_bindings(chassis_results: &[OpResult], ports: &[OpResult]) -> Bindings {
     let rows = |index: usize| chassis_results.get(index).map(OpResult::rows).unwrap_or_default();
     let [chassis_rows, encap_rows, global_rows, private_rows] = [0, 1, 2, 3].map(rows);
     let encaps: BTreeMap<Uuid, (String, String)> =
@@ -282,7 +282,7 @@ mod tests {
             {"logical_port": "p1", "type": "", "chassis": ["set", []], "up": false},
             {"logical_port": "p2", "type": "", "chassis": id(1)},
         ]))];
-        let found = read(&rest, &ports);
+        let found = parse_bindings(&rest, &ports);
         assert_eq!(found.active_gateway("basalt-net7"), Some("node1"));
         assert_eq!(found.active_gateway("basalt-net8"), None);
         let node = &found.chassis["node1"];

@@ -40,13 +40,13 @@ mod sets;
 use uuid::Uuid;
 
 pub use desired::DesiredRowsCache;
-pub use facts::Facts;
-pub use read::{gateways, read};
+pub use facts::LogicalTopology;
+pub use read::{gateways, read_logical_topology};
 
 use crate::nb::Rows;
 
 /// The desired rows for `facts`, tagged as belonging to the cluster with the id `cluster_id`.
-pub fn desired_rows(cluster_id: Uuid, facts: &Facts) -> Rows {
+pub fn desired_rows(cluster_id: Uuid, facts: &LogicalTopology) -> Rows {
     let mut rows = Rows::new(cluster_id);
     for net in &facts.networks {
         network::add(&mut rows, net);

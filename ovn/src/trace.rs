@@ -17,8 +17,8 @@ use std::net::IpAddr;
 use basalt_model::Mac;
 
 pub use names::Names;
-pub use packet::{PacketError, packet};
-pub use read::read;
+pub use packet::{PacketError, build_packet};
+pub use read::parse_output;
 
 /// The program's name.
 pub const PROGRAM: &str = "ovn-trace";

@@ -13,7 +13,9 @@ use basalt_model::network::balance::{HealthCheck, Transport};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::topology;
-use basalt_ovn::topology::facts::{AccessList, AccessRule, AddressSet, Facts, Listener, Network, Peering, PortAcls};
+use basalt_ovn::topology::facts::{
+    AccessList, AccessRule, AddressSet, Listener, LogicalTopology, Network, Peering, PortAcls,
+};
 use bed::{Central, lacks};
 use uuid::Uuid;
 
@@ -46,7 +48,7 @@ fn acls(lists: &[&str], ingress: Action, egress: Action) -> Option<PortAcls> {
 }
 
 /// Networks 7 (blue) and 8 (red), peered. On blue, port 2 has list `web`, 3 has `db` and drops by default, 4 has none.
-fn facts() -> Facts {
+fn facts() -> LogicalTopology {
     use Action::{Allow, AllowStateless, Drop, Reject};
     use Direction::{Egress, Ingress};
     let mut blue: Network = world::example().networks.remove(0);
@@ -128,7 +130,11 @@ fn facts() -> Facts {
         (world::set(name), AddressSet { number, nets })
     };
     let office = set("office", 1, &["10.7.0.4/32", "10.9.0.0/16", "fd42:7::4/128"]);
-    Facts { networks: vec![blue, red], access_lists: lists, address_sets: [office, set("nobody", 2, &[])].into() }
+    LogicalTopology {
+        networks: vec![blue, red],
+        access_lists: lists,
+        address_sets: [office, set("nobody", 2, &[])].into(),
+    }
 }
 
 /// A packet from an interface (network, number) to a hardware address: the datapath and flow for ovn-trace.
@@ -279,7 +285,7 @@ async fn packets_follow_access_lists_and_forwards() {
         central.warnings().into_iter().filter(|line| !line.contains("Unknown chassis")).collect();
     assert_eq!(warnings, Vec::<String>::new());
     // All rows can be removed again.
-    let none = Arc::new(topology::desired_rows(OURS, &Facts::default()));
+    let none = Arc::new(topology::desired_rows(OURS, &LogicalTopology::default()));
     reconciler.run_pass(&northbound, none, 1).await.unwrap();
     for table in ["ACL", "Load_Balancer", "Port_Group", "Logical_Router_Port"] {
         assert_eq!(central.nb(&["--bare", "--columns=_uuid", "list", table]).trim(), "", "{table}");

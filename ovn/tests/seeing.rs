@@ -15,7 +15,7 @@ use basalt_ovn::doctor::{ExpectedNetwork, Port, check_bindings, check_rows};
 use basalt_ovn::northbound::{LiveNorthbound, Northbound};
 use basalt_ovn::reconcile::Reconciler;
 use basalt_ovn::southbound::Southbound;
-use basalt_ovn::topology::facts::{AccessList, AccessRule, Facts, PortAcls};
+use basalt_ovn::topology::facts::{AccessList, AccessRule, LogicalTopology, PortAcls};
 use basalt_ovn::trace::{self, Names, PacketError, PacketOutcome, Payload};
 use basalt_ovn::{nb::Rows, topology};
 use uuid::Uuid;
@@ -26,7 +26,7 @@ const OURS: Uuid = Uuid::from_u128(0xba5a17);
 const TOOLS: &[&str] = &["ovsdb-server", "ovsdb-tool", "ovn-nbctl", "ovn-sbctl", "ovn-northd", "ovn-trace"];
 
 /// The example network with three interfaces. The list `strict` drops telnet to the second one.
-fn facts() -> Facts {
+fn facts() -> LogicalTopology {
     let mut facts = world::example();
     let net = &mut facts.networks[0];
     net.ports = [2, 3, 4].map(|n| world::instance(7, n)).into();
@@ -83,8 +83,8 @@ async fn packets_are_traced_to_their_end() {
     names.ports.extend([2, 3, 4].map(|n| (port(n), format!("eth0 of c{n}"))));
     let end = |from: u8, to: &str, payload: Payload| {
         let to: IpAddr = to.parse().unwrap();
-        let packet = trace::packet(&facts, &port(from), to, payload).unwrap();
-        trace::read(&central.program("ovn-trace", &trace::arguments(&packet)), &names)
+        let packet = trace::build_packet(&facts, &port(from), to, payload).unwrap();
+        trace::parse_output(&central.program("ovn-trace", &trace::arguments(&packet)), &names)
     };
     let delivered = |n: u8| PacketOutcome::Delivered { port: port(n) };
     assert_eq!(end(2, "10.7.0.4", Payload::Echo).outcome, delivered(4));
@@ -106,9 +106,9 @@ async fn packets_are_traced_to_their_end() {
         steps[..2],
         ["switch of blue: comes in from eth0 of c2", "router of blue: is routed to the uplink, next hop 192.0.2.1"]
     );
-    let unanswered = trace::packet(&facts, &port(2), "10.7.0.99".parse().unwrap(), Payload::Echo);
+    let unanswered = trace::build_packet(&facts, &port(2), "10.7.0.99".parse().unwrap(), Payload::Echo);
     assert!(matches!(unanswered, Err(PacketError::NoNeighbour(_))), "{unanswered:?}");
-    let own = trace::packet(&facts, &port(2), "10.7.0.2".parse().unwrap(), Payload::Echo);
+    let own = trace::build_packet(&facts, &port(2), "10.7.0.2".parse().unwrap(), Payload::Echo);
     assert!(matches!(own, Err(PacketError::Invalid(_))), "{own:?}");
 }
 

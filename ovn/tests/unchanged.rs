@@ -124,7 +124,10 @@ async fn another_leader_is_noticed_without_network_changes() {
     let mut later = Reconciler::new(OURS);
     later.run_pass(&db, desired.clone(), 5).await.unwrap();
     later.run_pass(&db, desired.clone(), 6).await.unwrap();
-    assert_eq!(marker::holder(OURS, 6, db.snapshot().unwrap().leader_marker(OURS)), marker::Holder::Ours);
+    assert_eq!(
+        marker::status_for_term(OURS, 6, db.snapshot().unwrap().leader_marker(OURS)),
+        marker::MarkerStatus::Ours
+    );
 }
 
 #[test]
@@ -143,5 +146,5 @@ fn rows_are_recomputed_only_when_networks_change() {
     state.networks.insert(network.id(), network);
     let more = desired.compute_rows(&view(3, &state));
     assert!(more.len() > first.len());
-    assert_eq!(*more, topology::desired_rows(OURS, &topology::read(&state)));
+    assert_eq!(*more, topology::desired_rows(OURS, &topology::read_logical_topology(&state)));
 }

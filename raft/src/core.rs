@@ -39,7 +39,7 @@ use tracing::warn;
 
 use crate::metrics::Metrics;
 use crate::store::state_machine::Snapshots;
-use crate::store::{Channels, Log, StateMachine, recovery};
+use crate::store::{Log, StateChannels, StateMachine, recovery};
 use crate::transport::client::NetworkFactory;
 use crate::transport::convert::decode;
 use crate::transport::dialer::Dialer;
@@ -71,7 +71,7 @@ pub struct Leadership {
 /// The channels through which the rest of the program watches the status. They outlive a `Core`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StatusChannels {
-    pub(crate) state: Channels,
+    pub(crate) state: StateChannels,
     pub(crate) leadership: watch::Sender<Leadership>,
     /// Whether the cluster has removed this member.
     pub(crate) removed: watch::Sender<bool>,
@@ -213,7 +213,7 @@ impl Core {
         // A forced recovery makes one member the sole voter after the quorum was lost. Members that took no part in it
         // may still have a leader of their own, whose entries must be refused.
         if history::is_former_leader(&rpc, self.applied_index()) {
-            return Err(history::former_history_error());
+            return Err(history::predates_recovery_error());
         }
         if !rpc.entries.is_empty() {
             // Check the free space before the engine gets the entries, because a failed write would stop the engine.
@@ -258,7 +258,7 @@ impl Core {
         };
         // The call may be dropped: its outcome is then unknown, and reported as such.
         tokio::select! {
-            reply = self.wait_with_leader(time_limit, call) => {
+            reply = self.timeout_without_leader(time_limit, call) => {
                 reply.ok_or_else(|| format!("the leader, member {leader}, gave no answer in time"))
             }
             () = leader_replaced => Err(format!("the leader, member {leader}, was replaced before it responded")),
@@ -273,7 +273,7 @@ impl Core {
     }
 
     /// A copy of the engine's metrics.
-    pub(crate) fn engine_metrics(&self) -> crate::types::Metrics {
+    pub(crate) fn raft_metrics(&self) -> crate::types::Metrics {
         self.raft.metrics().borrow_watched().clone()
     }
 
@@ -286,7 +286,7 @@ impl Core {
     /// entries.
     pub(crate) fn is_caught_up(&self, id: u64) -> bool {
         const MAX_LAG: u64 = 50;
-        let raft_metrics = self.engine_metrics();
+        let raft_metrics = self.raft_metrics();
         let last_index = raft_metrics.last_log_index.unwrap_or(0);
         let matched_index =
             raft_metrics.replication.as_ref().and_then(|r| r.get(&id)).and_then(|m| m.as_ref().map(|id| id.index()));
@@ -294,7 +294,7 @@ impl Core {
             raft_metrics.heartbeat.as_ref().and_then(|h| h.get(&id)).and_then(|answered_at| answered_at.as_ref());
         let is_alive =
             last_answer.is_some_and(|answered_at| answered_at.into_inner().elapsed() <= self.election_max * 2);
-        let is_storing = self.followers.silence(id) <= self.election_max * 4;
+        let is_storing = self.followers.time_without_progress(id) <= self.election_max * 4;
         id == self.identity.node_id.0
             || is_alive && is_storing && matched_index.is_some_and(|m| m + MAX_LAG >= last_index)
     }
@@ -333,21 +333,21 @@ impl Core {
 
     /// The best voter to transfer leadership to, if this member leads.
     pub(crate) fn transfer_target(&self, view: &StateView) -> Option<u64> {
-        let raft_metrics = self.engine_metrics();
+        let raft_metrics = self.raft_metrics();
         if !raft_metrics.state.is_leader() {
             return None;
         }
         let local_id = self.identity.node_id.0;
         let membership = raft_metrics.membership_config.membership();
         let is_eligible = |id: &u64| *id != local_id && view.is_online(NodeId(*id)) && self.is_caught_up(*id);
-        membership.voter_ids().filter(is_eligible).min_by_key(|id| self.followers.silence(*id))
+        membership.voter_ids().filter(is_eligible).min_by_key(|id| self.followers.time_without_progress(*id))
     }
 
     /// On a follower in the group: connects to the other followers, so that an election need not wait for connections.
     /// Without leader contact, it also connects to the last known leader. That is how this member finds out if it was
     /// removed from the cluster while it was unreachable.
     pub(crate) async fn preconnect(&self) {
-        let raft_metrics = self.engine_metrics();
+        let raft_metrics = self.raft_metrics();
         if raft_metrics.state.is_leader() || self.is_relayed() {
             return;
         }
@@ -377,7 +377,7 @@ fn engine_config(options: &Options, identity: &NodeIdentity) -> Result<Arc<Confi
         election_timeout_min: to_millis(options.election_min),
         election_timeout_max: to_millis(options.election_max),
         install_snapshot_timeout: to_millis(Duration::from_secs(60)),
-        max_payload_entries: transport::MAX_ENTRIES,
+        max_payload_entries: transport::MAX_ENTRIES_PER_MESSAGE,
         max_append_entries: Some(1024),
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.keep_entries,

@@ -171,7 +171,7 @@ impl RaftCluster {
         let _lock = self.state_change_lock.lock().await;
         let tls = crate::tls::client_config(&identity)?;
         let directory = self.options.identity_dir.clone();
-        let store = move || identity.replace(&directory).map(|()| identity);
+        let store = move || identity.store_rotated(&directory).map(|()| identity);
         let result = basalt_runtime::spawn_blocking("store the identity", store).await;
         let identity = result.map_err(|panic| Error::Engine(panic.to_string()))??;
         self.rotated_identity.store(Some(Arc::new(identity)));

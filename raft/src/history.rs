@@ -48,7 +48,7 @@ pub(crate) fn is_former_leader(request: &AppendRequest, applied: Version) -> boo
 
 /// Whether the candidate's log predates a recovery: one that this member has applied, or one whose term the candidate
 /// has learned.
-pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bool {
+pub(crate) fn is_candidate_from_before_recovery(request: &VoteRequest, applied: Version) -> bool {
     let term = request.vote.leader_id.term;
     let knows_recovery_term =
         |last_entry: LogId| last_entry.committed_leader_id().term.saturating_add(RECOVERY_GAP) < term;
@@ -56,7 +56,7 @@ pub(crate) fn is_former_candidate(request: &VoteRequest, applied: Version) -> bo
 }
 
 /// The answer to a message from before a recovery.
-pub(crate) fn former_history_error() -> Status {
+pub(crate) fn predates_recovery_error() -> Status {
     Status::failed_precondition("the caller's log is far behind: the cluster was recovered without it, or has advanced")
 }
 
@@ -89,8 +89,9 @@ mod tests {
                 && is_accepted_as_leader(id(term, index), None, 530)
         );
 
-        let may_be_elected =
-            |term, last, applied| !is_former_candidate(&VoteRequest::new(Vote::new(term, 2), last), Version(applied));
+        let may_be_elected = |term, last, applied| {
+            !is_candidate_from_before_recovery(&VoteRequest::new(Vote::new(term, 2), last), Version(applied))
+        };
         assert!(may_be_elected(4, id(3, 530), 480) && may_be_elected(term + 1, id(term, index), index));
         assert!(!may_be_elected(4, id(3, 530), index));
         // Other members of the old group also refuse a candidate that has learned the new term.

@@ -85,7 +85,7 @@ impl NodeIdentity {
         block_in_place(|| {
             DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
             if self.next_key_and_certificate.is_some() {
-                self.replace(dir)?;
+                self.store_rotated(dir)?;
             } else {
                 remove(&dir.join(ROTATED_FILE))?;
                 for (name, text) in
@@ -103,7 +103,7 @@ impl NodeIdentity {
     }
 
     /// Replaces the key and the certificates atomically.
-    pub(crate) fn replace(&self, dir: &Path) -> Result<(), Error> {
+    pub(crate) fn store_rotated(&self, dir: &Path) -> Result<(), Error> {
         let json = serde_json::to_string(self).expect("numbers and strings can be serialised as JSON");
         let path = dir.join(ROTATED_FILE);
         fs::replace_file(&path, json.as_bytes(), 0o600).map_err(Error::io("write", &path))?;

@@ -30,12 +30,13 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(4);
 /// Executes the next change, if any. A failure is logged, and the next call tries again.
 pub(crate) async fn reconcile(core: &Core, view: &StateView) {
     let pending_removals = core.pending_removals.lock().await;
-    let Some(group) = settled_group(core, &pending_removals) else { return };
+    let Some(group) = committed_group(core, &pending_removals) else { return };
     let local_id = core.identity.node_id.0;
     let mut departed_members = core.shutdown_notices.current();
     // `election_max` is the longest election timeout.
     let silence_limit = SILENCE_LIMIT.max(core.election_max);
-    departed_members.extend(group.voters.iter().filter(|voter| core.followers.silence(**voter) >= silence_limit));
+    departed_members
+        .extend(group.voters.iter().filter(|voter| core.followers.time_without_progress(**voter) >= silence_limit));
     let Some(change) =
         next_change_after_shutdowns(view, &group, local_id, &departed_members, |id| core.is_caught_up(id))
     else {
@@ -127,7 +128,7 @@ fn with_members(
 pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Option<MutexGuard<'a, PendingRemovals>> {
     let mut pending_removals = core.pending_removals.lock().await;
     pending_removals.add(id);
-    if settled_group(core, &pending_removals).is_some_and(|group| !group.voters.contains(&id)) {
+    if committed_group(core, &pending_removals).is_some_and(|group| !group.voters.contains(&id)) {
         return Some(pending_removals);
     }
     drop(pending_removals);
@@ -136,8 +137,8 @@ pub(crate) async fn demote<'a>(core: &'a Core, view: &StateView, id: u64) -> Opt
 }
 
 /// Returns the group's membership, or `None` while a change is in progress: only one change runs at a time.
-fn settled_group(core: &Core, pending_removals: &PendingRemovals) -> Option<Group> {
-    let raft_metrics = core.engine_metrics();
+fn committed_group(core: &Core, pending_removals: &PendingRemovals) -> Option<Group> {
+    let raft_metrics = core.raft_metrics();
     // A change is in progress while the latest membership entry is not committed.
     let is_committed = raft_metrics.committed_membership_config.log_id() == raft_metrics.membership_config.log_id();
     if !is_committed {

@@ -138,8 +138,8 @@ fn encode_reply(body: &impl serde::Serialize) -> Result<Response<Reply>, Status>
 fn decode_vote_request(core: &Core, message: &Message) -> Result<VoteRequest, Status> {
     let message: VoteMessage = decode(message.content())?;
     let rpc = message.into_request(core.vote());
-    if history::is_former_candidate(&rpc, core.applied_index()) {
-        Err(history::former_history_error())
+    if history::is_candidate_from_before_recovery(&rpc, core.applied_index()) {
+        Err(history::predates_recovery_error())
     } else {
         Ok(rpc)
     }
@@ -202,7 +202,7 @@ impl Raft for Service {
         let vote: Vote = decode(level::used_field(&head.vote, &head.gated_vote))?;
         let meta: SnapshotMeta = decode(&head.meta)?;
         if history::predates_recovery(meta.last_log_id, core.applied_index()) {
-            return Err(history::former_history_error());
+            return Err(history::predates_recovery_error());
         }
         let to_storage_error =
             |e: std::io::Error| Status::resource_exhausted(format!("the snapshot cannot be stored: {e}"));

@@ -29,7 +29,7 @@ mod writer;
 pub(crate) use log::Log;
 pub(crate) use snapshot::{Snapshot, SnapshotFile};
 pub(crate) use state_machine::StateMachine;
-pub(crate) use watchers::Channels;
+pub(crate) use watchers::StateChannels;
 
 #[cfg(test)]
 mod tests;

@@ -56,7 +56,7 @@ impl LocalCluster {
     }
 
     /// Simulates a replica that lags behind: `view` returns `outdated_view` until this method is called with `None`.
-    pub fn lag(&self, outdated_view: Option<StateView>) {
+    pub fn set_outdated_view(&self, outdated_view: Option<StateView>) {
         *self.outdated_view.lock() = outdated_view;
     }
 

@@ -72,7 +72,7 @@ pub(crate) const MAX_UNANSWERED_MESSAGES: usize = 64;
 pub(crate) const MAX_MESSAGE_BYTES: usize = 8 << 20;
 /// No further log entries are added to a message once it has this many, or once their total size has reached
 /// [`crate::types::MAX_BATCH_BYTES`].
-pub(crate) const MAX_ENTRIES: u64 = 64;
+pub(crate) const MAX_ENTRIES_PER_MESSAGE: u64 = 64;
 
 /// Time that a deadline allows for sending this many bytes. A message that misses its deadline is sent again from its
 /// beginning, so with a fixed deadline a member behind a slow link would never catch up.

@@ -55,7 +55,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> u64 {
 pub(crate) struct Outcome(pub(crate) Option<Result<Applied, Rejected>>);
 
 /// The first byte of an encoded command that has no [`ProposalId`].
-const ENCODING: u8 = 1;
+const ENCODING_WITHOUT_ID: u8 = 1;
 /// The first byte of an encoded command that is preceded by a [`ProposalId`]. Used from feature level 11 on.
 const ENCODING_WITH_ID: u8 = 2;
 
@@ -85,7 +85,7 @@ impl Request {
     pub(crate) fn encode(command: &Command, id: Option<ProposalId>) -> Result<Self, rmp_serde::encode::Error> {
         let mut bytes = match id {
             Some(id) => [&[ENCODING_WITH_ID][..], &id[..]].concat(),
-            None => vec![ENCODING],
+            None => vec![ENCODING_WITHOUT_ID],
         };
         rmp_serde::encode::write_named(&mut bytes, command)?;
         Ok(Request(bytes.into()))
@@ -107,7 +107,7 @@ impl Request {
     pub(crate) fn decode(&self) -> Result<Command, RequestError> {
         match self.0.split_first() {
             None => Err(RequestError::Empty),
-            Some((&ENCODING, rest)) => Ok(Command::decode(rest)?),
+            Some((&ENCODING_WITHOUT_ID, rest)) => Ok(Command::decode(rest)?),
             Some((&ENCODING_WITH_ID, rest)) => {
                 Ok(Command::decode(rest.get(size_of::<ProposalId>()..).ok_or(RequestError::Empty)?)?)
             }

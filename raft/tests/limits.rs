@@ -8,7 +8,7 @@ use basalt_raft::Options;
 /// Where a limit is defined, its definition, and how the manual shows it.
 const LIMITS: [(&str, &str, &str); 9] = [
     ("api/src/body.rs", "MAX_JSON_BYTES: usize = 1 << 20;", "| JSON body of a request | 1 MiB,"),
-    ("api/src/body.rs", "BODY_DEADLINE: Duration = Duration::from_secs(30);", "within 30 s;"),
+    ("api/src/body.rs", "BODY_TIMEOUT: Duration = Duration::from_secs(30);", "within 30 s;"),
     ("raft/src/store/log.rs", "MAX_COMMAND_BYTES: usize = 1 << 20;", "as the cluster stores it | 1 MiB |"),
     ("api/port/src/parts.rs", "MAX_TEMPLATE_SIZE: usize = 1 << 20;", "| template for a file in a guest | 1 MiB |"),
     ("api/src/serve.rs", "max_header_bytes: 64 * 1024,", "| head of a request | 64 KiB |"),

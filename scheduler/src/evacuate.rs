@@ -29,8 +29,8 @@ use basalt_model::port::Liveness;
 use basalt_model::reason::Cause;
 use basalt_model::{ClusterState, Command, InstanceId, NodeId, Timestamp, keys};
 
-use self::action::{paused_blocker, request_elsewhere};
-pub(crate) use self::action::{stays_running, target_elsewhere};
+pub(crate) use self::action::{moves_without_stopping, unpinned_placement_target};
+use self::action::{paused_guest_move_blocker, placement_request_for_move};
 pub use self::capacity::Destinations;
 pub use self::forecast::{Forecast, GuestEffect, forecast, forecast_restore};
 use crate::place::check_member;
@@ -110,46 +110,52 @@ impl Planner<'_> {
             Stage::Leaving { .. } if !self.view.is_online(node) => None,
             // An instance whose live migration has failed is not stopped for another attempt.
             Stage::Leaving { from, moves_away: true }
-                if stays_running(self.view, instance) || instance.pending.move_failure.is_some() =>
+                if moves_without_stopping(self.view, instance) || instance.pending.move_failure.is_some() =>
             {
                 Some(self.move_command(instance, evacuation, self.destination(instance, from)))
             }
             // The guest was paused after its evacuation had begun, and a move would discard its memory.
-            Stage::Leaving { moves_away: true, .. } if let Some(reason) = paused_blocker(self.view, instance) => {
+            Stage::Leaving { moves_away: true, .. }
+                if let Some(reason) = paused_guest_move_blocker(self.view, instance) =>
+            {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
             Stage::Leaving { from, moves_away } => match self.stop_progress(instance) {
-                StopProgress::Stopped if moves_away => self.depart_stopped(instance, evacuation, from),
-                StopProgress::Stopped => Some(self.set_idle(instance, evacuation, None)),
+                StopProgress::Stopped if moves_away => self.move_stopped_instance(instance, evacuation, from),
+                StopProgress::Stopped => Some(self.idle_command(instance, evacuation, None)),
                 progress => self.stop_command(instance, evacuation, progress),
             },
             Stage::Returning if node == evacuation.origin_member && origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, None))
             }
             // The instance is back on its original member, but that member is being evacuated again.
-            Stage::Returning if node == evacuation.origin_member => Some(self.set_idle(instance, evacuation, None)),
+            Stage::Returning if node == evacuation.origin_member => Some(self.idle_command(instance, evacuation, None)),
             Stage::Returning if !origin_accepts_instances => {
                 Some(self.arrival_command(instance, evacuation, Some("its member was evacuated again, or removed")))
             }
-            Stage::Returning if !self.view.is_online(node) => Some(self.leave_behind(instance, evacuation, node)),
+            Stage::Returning if !self.view.is_online(node) => {
+                Some(self.leave_on_offline_member(instance, evacuation, node))
+            }
             Stage::Returning if evacuation.starts_afterwards && has_shut_down_by_itself(instance) => {
                 Some(self.cancel_start_command(instance, evacuation))
             }
-            Stage::Returning if stays_running(self.view, instance) || instance.pending.move_failure.is_some() => {
+            Stage::Returning
+                if moves_without_stopping(self.view, instance) || instance.pending.move_failure.is_some() =>
+            {
                 Some(self.move_command(instance, evacuation, Some(evacuation.origin_member)))
             }
-            Stage::Returning if let Some(reason) = paused_blocker(self.view, instance) => {
+            Stage::Returning if let Some(reason) = paused_guest_move_blocker(self.view, instance) => {
                 Some(abandon_move(instance, evacuation, &reason, self.now))
             }
             Stage::Returning => match self.stop_progress(instance) {
-                StopProgress::Stopped => self.depart_stopped(instance, evacuation, evacuation.origin_member),
+                StopProgress::Stopped => self.move_stopped_instance(instance, evacuation, evacuation.origin_member),
                 progress => self.stop_command(instance, evacuation, progress),
             },
             // The target went offline before the guest started there. The guest starts when the target is back.
             Stage::Arrived
                 if !instance.is_settled() && node != evacuation.origin_member && !self.view.is_online(node) =>
             {
-                Some(self.leave_behind(instance, evacuation, node))
+                Some(self.leave_on_offline_member(instance, evacuation, node))
             }
             Stage::Arrived if !instance.is_settled() => None,
             Stage::Arrived => Some(self.finish_command(instance, evacuation, origin_accepts_instances)),
@@ -183,7 +189,7 @@ impl Planner<'_> {
 
     /// Leaves an instance on its offline member. A guest that was stopped for the move starts again when the member is
     /// back.
-    fn leave_behind(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
+    fn leave_on_offline_member(&self, instance: &Instance, evacuation: &Evacuation, node: NodeId) -> Command {
         let must_start = evacuation.is_in_progress()
             && evacuation.starts_afterwards
             && instance.desired_run.intent == Intent::Stopped;
@@ -206,7 +212,7 @@ impl Planner<'_> {
     /// `None`, the leader chooses again.
     fn destination(&self, instance: &Instance, from: NodeId) -> Option<NodeId> {
         let planned_target = self.destinations.target_for(from, instance.id)?;
-        let request = request_elsewhere(self.view, instance).ok()?;
+        let request = placement_request_for_move(self.view, instance).ok()?;
         check_member(self.view, self.liveness, &request, planned_target).is_ok().then_some(planned_target)
     }
 
@@ -247,7 +253,7 @@ impl Planner<'_> {
                 let now = self.now;
                 Some(Command::Instance(InstanceCommand::SetRun { id, intent, restart: false, stop_mode, at: now }))
             }
-            StopProgress::CannotStop(reason) => Some(self.set_idle(instance, evacuation, Some(reason))),
+            StopProgress::CannotStop(reason) => Some(self.idle_command(instance, evacuation, Some(reason))),
         }
     }
 
@@ -281,7 +287,7 @@ impl Planner<'_> {
 
     /// Begins the move, unless it has already failed for a reason that would recur.
     fn move_command(&self, instance: &Instance, evacuation: &Evacuation, to: Option<NodeId>) -> Command {
-        let should_retry = was_interrupted(instance) && stays_running(self.view, instance);
+        let should_retry = was_interrupted(instance) && moves_without_stopping(self.view, instance);
         if let Some(reason) = &instance.pending.move_failure
             && !should_retry
         {
@@ -291,7 +297,7 @@ impl Planner<'_> {
             placement_target: if to == Some(evacuation.origin_member) {
                 evacuation.original_placement_target.clone()
             } else {
-                target_elsewhere(&evacuation.original_placement_target)
+                unpinned_placement_target(&evacuation.original_placement_target)
             },
             project: instance.project.clone(),
             name: instance.name.clone(),
@@ -300,7 +306,7 @@ impl Planner<'_> {
         let id = instance.id;
         let plan = Box::new(plan);
         let expected_generation = Some(instance.generation);
-        Command::Instance(if stays_running(self.view, instance) {
+        Command::Instance(if moves_without_stopping(self.view, instance) {
             InstanceCommand::MoveRunning {
                 id,
                 to,
@@ -320,7 +326,7 @@ impl Planner<'_> {
         arrival_command(instance, evacuation, failure, self.now)
     }
 
-    fn set_idle(&self, instance: &Instance, evacuation: &Evacuation, failure: Option<String>) -> Command {
+    fn idle_command(&self, instance: &Instance, evacuation: &Evacuation, failure: Option<String>) -> Command {
         self.step_command(instance, Some(Evacuation { stage: Stage::Idle, failure, ..evacuation.clone() }))
     }
 
@@ -342,7 +348,9 @@ fn has_shut_down_by_itself(instance: &Instance) -> bool {
     if !should_run || instance.pending.move_failure.is_some() {
         return false;
     }
-    instance.current_report().is_some_and(|report| !report.phase.is_running_or_frozen() && !report.starts_by_itself())
+    instance
+        .current_report()
+        .is_some_and(|report| !report.phase.is_running_or_frozen() && !report.awaits_automatic_start())
 }
 
 /// Whether the last move was aborted only because the agent of its target restarted.

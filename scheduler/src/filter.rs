@@ -9,7 +9,7 @@ use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::Load;
 use basalt_model::reason::Problem;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{ClusterState, GroupName, MemberName, NetworkName, NodeId, PoolName, VolumeName, keys};
 
@@ -30,7 +30,7 @@ pub enum Reason {
     #[error(
         "not in any cluster group that the project may use (an administrator can change restricted.cluster.groups)"
     )]
-    ClosedToProject,
+    NotInGroupsOfProject,
     #[error("offline")]
     Offline,
     /// The member has missed heartbeats. The health controller has not marked it offline yet, but an instance placed
@@ -118,7 +118,7 @@ impl Reason {
             Reason::NotTarget
             | Reason::AlreadyThere
             | Reason::NotInGroup(_)
-            | Reason::ClosedToProject
+            | Reason::NotInGroupsOfProject
             | Reason::Offline
             | Reason::Evacuated
             | Reason::ManualPlacementOnly
@@ -155,7 +155,7 @@ pub(crate) fn check(view: &ClusterState, candidate: &Candidate<'_>, request: &Re
     if let Some(groups) = &request.allowed_groups
         && groups.is_disjoint(&candidate.member.groups)
     {
-        return Err(Reason::ClosedToProject);
+        return Err(Reason::NotInGroupsOfProject);
     }
     if let Some(load) = candidate.load.as_ref().filter(|load| load.heartbeat_age > MAX_LOAD_AGE) {
         return Err(Reason::Silent { secs: load.heartbeat_age.as_secs() });
@@ -179,11 +179,11 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
         return Err(Reason::AlreadyThere);
     }
     match &request.placement_target {
-        Target::Any => {}
-        Target::Member(name) if *name == member.name => {}
-        Target::Member(_) => return Err(Reason::NotTarget),
-        Target::Group(group) if member.groups.contains(group) => {}
-        Target::Group(group) => return Err(Reason::NotInGroup(group.clone())),
+        PlacementTarget::Any => {}
+        PlacementTarget::Member(name) if *name == member.name => {}
+        PlacementTarget::Member(_) => return Err(Reason::NotTarget),
+        PlacementTarget::Group(group) if member.groups.contains(group) => {}
+        PlacementTarget::Group(group) => return Err(Reason::NotInGroup(group.clone())),
     }
     match member.health {
         Health::Online => {}
@@ -195,9 +195,11 @@ fn check_target(member: &Member, request: &Request) -> Result<(), Reason> {
     }
     // Treat an unknown value as the strictest one: the operator meant to restrict placement on this member.
     match (keys::member::SCHEDULER_INSTANCE.text(&member.config), &request.placement_target) {
-        (None | Some("all"), _) | (Some(_), Target::Member(_)) | (Some("group"), Target::Group(_)) => Ok(()),
-        (Some("group"), Target::Any) => Err(Reason::GroupOnly),
-        (Some(_), Target::Any | Target::Group(_)) => Err(Reason::ManualPlacementOnly),
+        (None | Some("all"), _)
+        | (Some(_), PlacementTarget::Member(_))
+        | (Some("group"), PlacementTarget::Group(_)) => Ok(()),
+        (Some("group"), PlacementTarget::Any) => Err(Reason::GroupOnly),
+        (Some(_), PlacementTarget::Any | PlacementTarget::Group(_)) => Err(Reason::ManualPlacementOnly),
     }
 }
 
@@ -297,7 +299,7 @@ fn check_volumes(view: &ClusterState, candidate: &Candidate<'_>, request: &Reque
         // A volume in a shared pool can change its owner, unless an instance that uses it is on that owner or is moving
         // there.
         let can_change_owner =
-            |volume: &&CustomVolume| view.is_shared_pool(pool) && view.user_pinning_shared_volume(volume).is_none();
+            |volume: &&CustomVolume| view.is_shared_pool(pool) && view.instance_pinning_shared_volume(volume).is_none();
         if let Some(volume) = view.volumes_named(pool, &request.project, name).find(can_change_owner) {
             check_volume_can_move(view, candidate, volume)?;
             continue;

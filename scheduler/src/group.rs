@@ -23,7 +23,9 @@ pub(crate) fn allocate(
         let trial_result = requests.iter().try_for_each(|request| {
             let check_result = filter::check(trial_capacity.view, &trial_capacity.candidates[index], request);
             trial_capacity.allocate(index, request);
-            check_result.map_err(|reason| reason.to_problem(&format!("{}, for {}", candidate.member.name, request.name)).to_string())
+            check_result.map_err(|reason| {
+                reason.to_problem(&format!("{}, for {}", candidate.member.name, request.name)).to_string()
+            })
         });
         match trial_result {
             Ok(()) => eligible_members.push((rank, Score::of(capacity, candidate, first_request), index)),

@@ -9,7 +9,7 @@ use basalt_model::keys::instance::LIMITS_MEMORY_HUGEPAGES;
 use basalt_model::{ClusterState, NodeId, PoolName, ProjectName};
 
 use crate::layers::Profiles;
-use crate::request::{is_enabled_for_vm, memory, name_stem, with_retained};
+use crate::request::{is_enabled_for_vm, memory_limit, name_stem, with_retained_memory};
 
 /// A cache of the sums between calls. It only saves time, and is correct for any sequence of states.
 #[derive(Debug, Default)]
@@ -125,7 +125,7 @@ impl Sums {
             }
             member_sums.instance_count += sign;
             // A running VM retains the memory that it had before its limit was lowered.
-            match with_retained(memory(instance.spec.kind, &layers), instance) {
+            match with_retained_memory(memory_limit(instance.spec.kind, &layers), instance) {
                 Some(limit) => {
                     let bytes = sign * i128::from(limit.bytes_on_host(member.announced.memory_bytes));
                     member_sums.memory += bytes;

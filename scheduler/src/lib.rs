@@ -59,7 +59,7 @@ pub use filter::Reason;
 pub use ledger::Ledger;
 pub use place::{
     Choice, Decision, Unplaceable, check_member, choose_move_target, explained_choice, initial_choice, move_request,
-    next_placements, next_placements_with, only_eligible_member, place,
+    next_placements, next_placements_with_ledger, only_eligible_member, place,
 };
 // A `Step` is the move of one instance.
 pub use rebalance::{Step, Usage, rebalance};
@@ -67,4 +67,4 @@ pub use request::Request;
 pub use reserve::memory_shortages;
 pub use score::Score;
 pub use standby::{Standbys, plan_standbys};
-pub use takeover::{choose_successors, shared_copies};
+pub use takeover::{choose_successors, successor_candidates_on_shared_storage};

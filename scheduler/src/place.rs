@@ -5,7 +5,7 @@
 use basalt_model::instance::{Instance, Origin, Placement};
 use basalt_model::port::Liveness;
 use basalt_model::reason;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{ClusterState, InstanceId, InstanceName, MemberName, NodeId};
 
 use crate::capacity::ClusterCapacity;
@@ -148,9 +148,11 @@ impl Ranking {
     /// Explains why the best candidate was chosen.
     fn explain(self, request: &Request) -> String {
         let advantage = match (&request.placement_target, self.runner_up) {
-            (Target::Member(_), _) => "it is the target",
-            (Target::Any | Target::Group(_), Some(runner_up)) => self.score.advantage_over(&runner_up),
-            (Target::Any | Target::Group(_), None) => "no other member can take it",
+            (PlacementTarget::Member(_), _) => "it is the target",
+            (PlacementTarget::Any | PlacementTarget::Group(_), Some(runner_up)) => {
+                self.score.advantage_over(&runner_up)
+            }
+            (PlacementTarget::Any | PlacementTarget::Group(_), None) => "no other member can take it",
         };
         let mut refusals = self.refusals;
         refusals.retain(|(_, reason)| !matches!(reason, Reason::NotTarget | Reason::AlreadyThere));
@@ -169,12 +171,12 @@ impl Ranking {
 /// Returns decisions for the instances awaiting placement, oldest first and at most `max_count` of them. Each decision
 /// takes the earlier ones into account. Previously rejected instances are skipped: the user has already been notified.
 pub fn next_placements(view: &ClusterState, liveness: &dyn Liveness, max_count: usize) -> Vec<Decision> {
-    next_placements_with(&mut Ledger::default(), view, liveness, max_count)
+    next_placements_with_ledger(&mut Ledger::default(), view, liveness, max_count)
 }
 
 /// Like [`next_placements`], but `ledger` keeps the sums of each member's committed resources between calls, so that
 /// only the instances that have changed are counted again.
-pub fn next_placements_with(
+pub fn next_placements_with_ledger(
     ledger: &mut Ledger,
     view: &ClusterState,
     liveness: &dyn Liveness,
@@ -268,7 +270,7 @@ pub fn move_request(view: &ClusterState, instance: &Instance) -> Option<Request>
         placement_target: plan.placement_target.clone(),
         ..instance.clone()
     };
-    let names_member = matches!(plan.placement_target, Target::Member(_));
+    let names_member = matches!(plan.placement_target, PlacementTarget::Member(_));
     // Much less data has to be sent to a member that keeps a standby copy.
     let standby_member = view.standby_members_of(instance.id).find(|node| view.is_online(*node));
     let excluded_member = if names_member { None } else { Some(migration.from) };

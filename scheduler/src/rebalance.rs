@@ -17,7 +17,7 @@ use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, keys};
 
 use crate::capacity::{Candidate, ClusterCapacity};
-use crate::evacuate::stays_running;
+use crate::evacuate::moves_without_stopping;
 use crate::filter;
 use crate::layers::Profiles;
 use crate::request::Request;
@@ -92,7 +92,7 @@ fn is_movable(view: &ClusterState, instance: &Instance) -> bool {
         matches!(evacuate_setting, "stop" | "force-stop")
     };
     instance.can_move_live()
-        && stays_running(view, instance)
+        && moves_without_stopping(view, instance)
         && instance.placement.current_move().is_none()
         && instance.pending.evacuation.is_none()
         && view.first_member_bound_device(&instance.project, &instance.spec).is_none()

@@ -8,7 +8,7 @@ use basalt_model::device::{self, Device};
 use basalt_model::instance::{Config, DEFAULT_VM_MEMORY, Engine, Instance, Kind};
 use basalt_model::keys::{Key, instance};
 use basalt_model::limit::{Cpu, Memory};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{
     ClusterState, GroupName, InstanceName, NetworkKey, NodeId, PoolName, ProjectName, VolumeId, VolumeName, restriction,
@@ -24,7 +24,7 @@ pub struct Request {
     pub kind: Kind,
     /// Architecture as named by the kernel; empty for any.
     pub architecture: String,
-    pub placement_target: Target,
+    pub placement_target: PlacementTarget,
     /// The only cluster groups whose members the project may use; `None` for all.
     pub allowed_groups: Option<BTreeSet<GroupName>>,
     /// Pool of the root disk.
@@ -91,7 +91,7 @@ impl Request {
             networks: networks.map(|name| view.resolve_network_name(&instance.project, name)).collect(),
             volumes: volumes.map(|disk| (disk.pool.clone(), disk.volume.clone())).collect(),
             moving_volumes: BTreeSet::new(),
-            memory_limit: memory(instance.spec.kind, layers),
+            memory_limit: memory_limit(instance.spec.kind, layers),
             uses_huge_pages: is_enabled_for_vm(instance.spec.kind, layers, &instance::LIMITS_MEMORY_HUGEPAGES),
             needs_nesting: is_enabled_for_vm(instance.spec.kind, layers, &instance::HARDWARE_NESTED),
             is_microvm: instance.spec.kind == Kind::VirtualMachine && engine == Engine::Vmm.as_str(),
@@ -108,7 +108,7 @@ impl Request {
 
     /// Adds the requirements that a target must meet for the guest to keep running.
     pub(crate) fn for_live_migration(self, view: &ClusterState, instance: &Instance, may_restart: bool) -> Request {
-        let memory = with_retained(self.memory_limit, instance);
+        let memory = with_retained_memory(self.memory_limit, instance);
         if self.kind != Kind::VirtualMachine || self.is_microvm {
             return Request { memory_limit: memory, ..self };
         }
@@ -131,7 +131,7 @@ impl Request {
 }
 
 /// Returns the memory that an instance may use. A virtual machine always has a size.
-pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
+pub(crate) fn memory_limit(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
     let default_memory = match kind {
         Kind::Container => None,
         Kind::VirtualMachine => Some(Memory::Bytes(DEFAULT_VM_MEMORY)),
@@ -140,7 +140,7 @@ pub(crate) fn memory(kind: Kind, layers: &Layers<'_>) -> Option<Memory> {
 }
 
 /// Returns the memory that the guest can occupy: a running VM keeps the size it had before its `limit` was lowered.
-pub(crate) fn with_retained(limit: Option<Memory>, instance: &Instance) -> Option<Memory> {
+pub(crate) fn with_retained_memory(limit: Option<Memory>, instance: &Instance) -> Option<Memory> {
     match (limit, instance.pending.retained_resources) {
         (Some(Memory::Bytes(bytes)), Some(retained)) => Some(Memory::Bytes(bytes.max(retained.memory_bytes))),
         (Some(_) | None, _) => limit,

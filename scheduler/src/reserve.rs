@@ -111,35 +111,35 @@ mod tests {
         state
     }
 
-    fn names(state: &ClusterState) -> Vec<(u64, Vec<String>)> {
+    fn stranded_names_by_member(state: &ClusterState) -> Vec<(u64, Vec<String>)> {
         let name = |id: &InstanceId| state.instances.get(id).unwrap().name.to_string();
         memory_shortages(state).iter().map(|(node, ids)| (node.0, ids.iter().map(name).collect())).collect()
     }
 
     #[test]
-    fn each_member_may_be_lost_but_not_two() {
+    fn the_loss_of_each_member_is_checked_separately() {
         let mut state = cluster(&[("a", 1, 2, "3GiB"), ("b", 1, 2, "3GiB"), ("c", 2, 3, "2GiB"), ("d", 3, 1, "2GiB")]);
-        assert!(names(&state).is_empty());
+        assert!(stranded_names_by_member(&state).is_empty());
         let mut extra_instance = testing::instance("more");
         extra_instance.spec.config = map(&[("limits.memory", "1GiB")]);
         extra_instance.placement = Placement::On { node: NodeId(2), epoch: Epoch(1) };
         state.instances.insert(extra_instance.id, extra_instance);
-        assert_eq!(names(&state), [(1, vec!["b".to_owned()])], "there is room for one of both");
+        assert_eq!(stranded_names_by_member(&state), [(1, vec!["b".to_owned()])], "there is room for one of both");
         let mut lost = state.members.get(&NodeId(1)).unwrap().clone();
         lost.health = Health::Offline { since: Timestamp(1) };
         state.members.insert(lost.id, lost);
         // A member that is already offline is not checked.
-        assert!(names(&state).is_empty(), "that is not in reserve any more, but in use");
+        assert!(stranded_names_by_member(&state).is_empty(), "that is not in reserve any more, but in use");
     }
 
     #[test]
-    fn only_what_others_would_take_over_needs_space() {
+    fn only_instances_with_failover_need_spare_memory() {
         for has_failover in [true, false] {
             let mut state = cluster(&[("a", 1, 2, "6GiB"), ("b", 2, 3, "6GiB")]);
             let id = testing::instance("a").id;
             state.instances.get_mut(&id).unwrap().pending.lease_guard_epoch = has_failover.then_some(Epoch(1));
             let expected = if has_failover { vec![(1, vec!["a".to_owned()])] } else { Vec::new() };
-            assert_eq!(names(&state), expected);
+            assert_eq!(stranded_names_by_member(&state), expected);
         }
     }
 }

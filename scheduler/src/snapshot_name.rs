@@ -17,7 +17,7 @@ use crate::calendar;
 ///
 /// # Errors
 /// `snapshots.pattern` is not understood or produces an invalid name; the text says why.
-pub fn name(volume: Volume<'_>, taken_at: Timestamp) -> Result<SnapshotName, String> {
+pub fn next_name(volume: Volume<'_>, taken_at: Timestamp) -> Result<SnapshotName, String> {
     let pattern = instance::SNAPSHOTS_PATTERN.of(&volume.config());
     let used_names =
         volume.state.snapshots_of_any_volume(volume.id).filter(|snapshot| snapshot.is_ready_or_being_created());

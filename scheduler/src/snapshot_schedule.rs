@@ -46,7 +46,7 @@ fn schedule(volume: Volume<'_>) -> Option<Schedule> {
 /// the schedule, and snapshots are unlimited without `limits.snapshots`.
 pub fn allows_scheduled_snapshots(view: &ClusterState, project: &ProjectName) -> bool {
     let project = view.projects.get(project);
-    project.is_some_and(|project| !restriction::blocks(project, &project::RESTRICTED_SNAPSHOTS))
+    project.is_some_and(|project| !restriction::is_blocked_by_restriction(project, &project::RESTRICTED_SNAPSHOTS))
 }
 
 /// Whether a project has as many snapshots as `limits.snapshots` allows.
@@ -68,7 +68,7 @@ pub fn startup_snapshot(view: &StateView, instance: &Instance, now: Timestamp) -
 }
 
 fn create_command(volume: Volume<'_>, now: Timestamp) -> Option<Command> {
-    match (snapshot_name::name(volume, now), snapshot_name::expiry(volume, now)) {
+    match (snapshot_name::next_name(volume, now), snapshot_name::expiry(volume, now)) {
         (Ok(name), Ok(expires_at)) => {
             Some(volume.take_snapshot_command(snapshot_id(volume.id, now), name, now, expires_at))
         }

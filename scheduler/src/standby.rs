@@ -19,7 +19,7 @@ use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
 use crate::capacity::{Candidate, ClusterCapacity};
-use crate::evacuate::target_elsewhere;
+use crate::evacuate::unpinned_placement_target;
 use crate::layers::Profiles;
 use crate::{Request, Unplaceable, filter};
 
@@ -70,7 +70,7 @@ pub fn plan_standbys(view: &ClusterState, liveness: &dyn Liveness, now: Timestam
         let mut request = Request {
             // The placement target is the member or cluster group that the user chose for the instance. If it is a
             // single member, the copy may be on any member.
-            placement_target: target_elsewhere(&instance.placement_target),
+            placement_target: unpinned_placement_target(&instance.placement_target),
             excluded_member: Some(owner),
             // A standby copy needs no memory.
             memory_limit: None,

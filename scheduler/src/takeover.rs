@@ -11,7 +11,7 @@ use basalt_model::volume::InstanceGroup;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
 use crate::capacity::ClusterCapacity;
-use crate::evacuate::target_elsewhere;
+use crate::evacuate::unpinned_placement_target;
 use crate::layers::Profiles;
 use crate::score::Score;
 use crate::{Request, filter, group};
@@ -21,7 +21,10 @@ const AGE_STEP_SECONDS: u64 = 30;
 
 /// Returns the `copies` argument of [`choose_successors`] for instances on shared storage: every possible successor,
 /// with age 0.
-pub fn shared_copies(view: &ClusterState, lost_instances: &[&Instance]) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
+pub fn successor_candidates_on_shared_storage(
+    view: &ClusterState,
+    lost_instances: &[&Instance],
+) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
     let shared_instances = lost_instances
         .iter()
         .filter(|instance| view.has_only_shared_volumes(instance))
@@ -98,7 +101,7 @@ pub(crate) fn takeover_requests(view: &ClusterState, lost_instances: &[&Instance
         let priority = BOOT_AUTOSTART_PRIORITY.read(layers.value(BOOT_AUTOSTART_PRIORITY.name()));
         let request = Request {
             // If the user has bound the instance to one member, any member is allowed instead.
-            placement_target: target_elsewhere(&instance.placement_target),
+            placement_target: unpinned_placement_target(&instance.placement_target),
             excluded_member: instance.placement.owner().map(|(owner, _)| owner),
             // The standby copy already occupies its disk space.
             root_disk_bytes: None,

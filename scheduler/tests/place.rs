@@ -15,7 +15,7 @@ use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
 use basalt_model::profile::Profile;
 use basalt_model::project::Project;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::CustomVolume;
 use basalt_model::{
@@ -99,7 +99,8 @@ fn an_owner_is_known_in_advance_only_if_other_instances_do_not_matter() {
     assert_eq!(only_eligible_member(&alone, &heard, &plain), Some(NodeId(1)));
     assert_eq!(only_eligible_member(&alone, &Heard::default(), &plain), None);
     assert_eq!(only_eligible_member(&pair, &heard, &plain), None);
-    let aimed = Instance { placement_target: Target::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
+    let aimed =
+        Instance { placement_target: PlacementTarget::Member(MemberName::new("node2").unwrap()), ..plain.clone() };
     assert_eq!(only_eligible_member(&pair, &heard, &aimed), Some(NodeId(2)));
     let [mut memory, mut disk, mut cpus] = [plain.clone(), plain.clone(), plain];
     set(&mut memory, "limits.memory", "1MiB");
@@ -304,7 +305,7 @@ fn a_choice_is_explained() {
     // The member where the instance is now is no alternative.
     let away = Request { excluded_member: Some(NodeId(1)), ..any.clone() };
     assert_eq!(explained(away), (3, "it has committed less of its memory (node4: evacuated)".to_owned()));
-    let named = Request { placement_target: Target::Member(MemberName::new("node2").unwrap()), ..any };
+    let named = Request { placement_target: PlacementTarget::Member(MemberName::new("node2").unwrap()), ..any };
     assert_eq!(explained(named), (2, "it is the target".to_owned()));
 }
 
@@ -320,7 +321,7 @@ fn a_restricted_project_keeps_to_its_groups() {
     }
     assert_eq!(nodes(&next_placements(&state, &Heard::default(), 10)), [2, 2, 2]);
     let mut named = instance(9, "c9");
-    named.placement_target = Target::Member(MemberName::new("node1").unwrap());
+    named.placement_target = PlacementTarget::Member(MemberName::new("node1").unwrap());
     let refused = place(&state, &Heard::default(), &Request::of(&state, &named)).unwrap_err().to_string();
     assert!(refused.contains("node1: not in any cluster group that the project may use"), "{refused}");
 }

@@ -10,7 +10,7 @@ use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::{Duty, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, Generation, InstanceId, MemberName, NodeId, Timestamp};
 use basalt_scheduler::{Reason, Request, Step, Usage, check_member, rebalance};
@@ -115,7 +115,9 @@ fn a_guest_moves_if_its_volumes_can() {
         let device = [("type", "disk"), ("pool", "default"), ("source", "data"), ("path", "/data")];
         instance.spec.devices.insert("data".into(), map(&device));
     };
-    world.change(second, |instance| instance.placement_target = Target::Member(MemberName::new("node1").unwrap()));
+    world.change(second, |instance| {
+        instance.placement_target = PlacementTarget::Member(MemberName::new("node1").unwrap())
+    });
     world.change(first, attach);
     assert_eq!(world.plan(), [Step { id: first, from: NodeId(1), to: NodeId(2) }]);
     world.change(second, attach);
@@ -152,7 +154,7 @@ fn what_is_bound_or_has_no_place_stays() {
     };
     stays("placed by its user", &|world| {
         for id in world.used.clone().into_keys() {
-            world.change(id, |i| i.placement_target = Target::Member(MemberName::new("node1").unwrap()));
+            world.change(id, |i| i.placement_target = PlacementTarget::Member(MemberName::new("node1").unwrap()));
         }
     });
     stays("bound by a device", &|world| {

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use basalt_model::SnapshotId;
 
-use crate::{Attached, Error, Guid};
+use crate::{Attached, Error, StateGuid};
 
 /// The result of starting to build a volume.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub trait Build: Send + Debug {
 
     /// Makes the current state the volume's newest snapshot. `guid` identifies the state across pools. Returns
     /// [`Error::Invalid`] if the volume already has a snapshot `id`, or if the content is of the wrong type.
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error>;
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error>;
 
     /// The directory of the snapshot that was just made, if the pool has one before the volume is complete. It can be
     /// read while the next state is filled.

@@ -53,7 +53,7 @@ use basalt_layers::Engine;
 use basalt_model::{MemberName, PoolName, keys};
 use basalt_runtime::{CommandRunner, block_in_place, fs, spawn_blocking};
 
-use self::draft::RegularDrafts;
+use self::draft::PeriodicDraftCache;
 use self::layers::ChainLocks;
 use self::temp::UnusedDirectories;
 use crate::memory::LocationRecord;
@@ -310,7 +310,7 @@ pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 /// A pool in a directory. The module documentation describes the layout.
 #[derive(Debug, Clone)]
 pub(crate) struct DirStore {
-    inner: Arc<Inner>,
+    inner: Arc<DirStoreInner>,
     /// The lock that keeps agents with other state directories from taking over the pool. It is `None` if locking has
     /// failed, as it does on some network file systems.
     _lock: Option<Arc<File>>,
@@ -318,7 +318,7 @@ pub(crate) struct DirStore {
 
 /// The state that all clones of a `DirStore` share.
 #[derive(Debug)]
-struct Inner {
+struct DirStoreInner {
     pool: PoolName,
     pool_directory: PathBuf,
     /// Whether the pool's file system supports idmapped mounts.
@@ -337,6 +337,6 @@ struct Inner {
     /// Temporary directories that await removal.
     unused_directories: UnusedDirectories,
     /// Files that are kept between periodic copies of running volumes, so that the next copy is incremental.
-    periodic_draft_cache: RegularDrafts,
+    periodic_draft_cache: PeriodicDraftCache,
     capabilities: Capabilities,
 }

@@ -89,7 +89,7 @@ pub fn path_and_length(view: &TreeView) -> io::Result<Option<(PathBuf, u64)>> {
 }
 
 /// Returns the length in bytes of the disk of an opened volume or snapshot, if it has one, and closes `view`.
-pub(crate) async fn length_in(view: TreeView) -> Result<Option<u64>, Error> {
+pub(crate) async fn disk_length(view: TreeView) -> Result<Option<u64>, Error> {
     let measure = move || match path_and_length(&view) {
         Ok(disk) => Ok(disk.map(|(_, length)| length)),
         Err(error) => Err(Error::io(view.volume_directory().display().to_string(), "measure disk", error)),
@@ -130,7 +130,7 @@ fn content_file_name(content: Content) -> Option<&'static str> {
 }
 
 /// Names of disks and ISO images.
-pub(crate) const IMAGE_FILES: [&str; 2] = [DISK_FILE, ISO_FILE];
+pub(crate) const DISK_AND_ISO_FILES: [&str; 2] = [DISK_FILE, ISO_FILE];
 
 /// What a directory holds, and the size of its disk or ISO image.
 fn detect_content(directory: &Path) -> io::Result<(Content, u64)> {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_to_files_of_the_host() {
+    fn symbolic_links_to_host_files_are_refused() {
         for (name, target) in
             [(DISK_FILE, "/etc/passwd"), (ISO_FILE, "/etc/passwd"), (ROOTFS, "/etc"), (STATE_DIRECTORY, "/etc")]
         {

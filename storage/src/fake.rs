@@ -20,8 +20,8 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::dir::make_empty;
 use crate::image::ImageFiles;
 use crate::{
-    Accounting, Attached, Content, Error, ErrorKind, FoundVolume, Guid, Images, NewVolume, Origin, Owner, Progress,
-    Space, Volumes, disk,
+    Accounting, Attached, Content, Error, ErrorKind, FoundVolume, Images, NewVolume, Origin, Progress, Space,
+    StateGuid, VolumePurpose, Volumes, disk,
 };
 
 /// Size of the pool in bytes.
@@ -47,11 +47,11 @@ struct State {
 
 #[derive(Debug)]
 struct Volume {
-    /// Whether the volume is the root of an instance, or a storage volume. The type `Owner` does not name a member.
-    belongs_to: Owner,
+    /// Whether the volume is the root of an instance, or a storage volume. The type `VolumePurpose` does not name a member.
+    belongs_to: VolumePurpose,
     epoch: Epoch,
-    /// Oldest first, each with the `Guid` that identifies its content in all copies.
-    snapshots: Vec<(SnapshotId, Guid)>,
+    /// Oldest first, each with the `StateGuid` that identifies its content in all copies.
+    snapshots: Vec<(SnapshotId, StateGuid)>,
 }
 
 impl Volume {

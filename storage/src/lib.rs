@@ -84,7 +84,7 @@ pub use error::{Error, ErrorKind};
 pub use filesystem::supports_idmap_mounts;
 pub use host::StorageHost;
 pub use loop_file::overcommitted_pools;
-pub use native::{Native, NativeBuild};
+pub use native::{NativeBuild, NativeStreams};
 pub use pool::{grow_pool, open_pool, pools_in_state_dir, probe, remove_pool, take_over_pool, update_pool};
 pub use port::{Images, Snapshots, Store, Streams, Volumes};
 pub use progress::Progress;
@@ -93,8 +93,8 @@ pub use space::Space;
 pub use transfer::{catalog, delta};
 pub(crate) use volume::ROOTFS;
 pub use volume::{
-    Accounting, Attached, Content, FoundVolume, Guid, InitialPermissions, NewVolume, Origin, Owner, Point, Root,
-    Selection, TreeView,
+    Accounting, Attached, Content, FoundVolume, InitialPermissions, NewVolume, Origin, Point, Root, Selection,
+    StateGuid, TreeView, VolumePurpose,
 };
 
 /// File name of a volume's recovery record, which the agent stores beside the volume's root directory or disk. The file

@@ -8,17 +8,17 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{Build, Error, Guid, NewVolume, Progress};
+use crate::{Build, Error, NewVolume, Progress, StateGuid};
 
 /// Streams in the format of the pool's file system.
 #[async_trait]
-pub trait Native: Send + Sync + Debug {
+pub trait NativeStreams: Send + Sync + Debug {
     /// Name of the stream format. Only a pool that reports the same name can receive the streams.
     fn format(&self) -> &'static str;
 
     /// Returns a variant of this interface for the same pool that sends a more compact format, which earlier releases
     /// and other servers cannot read. The builds (volumes under construction) that it starts accept both formats.
-    fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
+    fn with_newer_format(&self) -> Option<Arc<dyn NativeStreams>> {
         None
     }
 
@@ -61,7 +61,7 @@ pub trait NativeBuild: Build {
     async fn receive(
         &mut self,
         point: SnapshotId,
-        guid: Guid,
+        guid: StateGuid,
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error>;

@@ -19,7 +19,7 @@ impl StorageHost {
     /// it has none. Does blocking I/O.
     pub fn open(state_dir: &Path, runner: Arc<dyn CommandRunner>) -> Result<Self, Error> {
         let state_dir = state_id::normalise(state_dir);
-        let member = state_id::ensure_member_name(&state_dir)
+        let member = state_id::ensure_state_dir_name(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
         Ok(StorageHost { state_dir, runner, member_name: member, engine: None })
     }
@@ -29,9 +29,9 @@ impl StorageHost {
     pub fn restore_member_name(state_dir: &Path, name: &MemberName) -> Result<(), Error> {
         let result = pools_in_state_dir(state_dir).and_then(|pools| {
             if pools.is_empty() {
-                state_id::store_member_name(state_dir, name)
+                state_id::store_state_dir_name(state_dir, name)
             } else {
-                state_id::ensure_member_name(state_dir).map(drop)
+                state_id::ensure_state_dir_name(state_dir).map(drop)
             }
         });
         result.map_err(|error| Error::io(state_dir.display().to_string(), "name state directory", error))

@@ -26,8 +26,8 @@ use crate::changed_blocks::ChangedBlocks;
 use crate::image::ImageFiles;
 use crate::volume::raised_size_limit;
 use crate::{
-    Accounting, Attached, Build, BuildStart, Content, Draft, Error, FoundVolume, Guid, Native, NewVolume, Origin,
-    Point, Progress, Recurrence, Selection, Space, TreeView,
+    Accounting, Attached, Build, BuildStart, Content, Draft, Error, FoundVolume, NativeStreams, NewVolume, Origin,
+    Point, Progress, Recurrence, Selection, Space, StateGuid, TreeView,
 };
 
 /// An open pool. Clones are the same pool.
@@ -40,7 +40,7 @@ pub struct Store {
     /// Creates volumes by copying other volumes, or from data that is received.
     pub streams: Arc<dyn Streams>,
     /// Sends and receives volumes in the file system's own format, such as that of `zfs send`, if it has one.
-    pub native_streams: Option<Arc<dyn Native>>,
+    pub native_streams: Option<Arc<dyn NativeStreams>>,
 }
 
 impl Store {
@@ -194,9 +194,9 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Complete snapshots of the volume, oldest first. Empty for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
-    /// Like [`list`](Self::list), with the [`Guid`] of each snapshot: the identity of its content, which all its copies
+    /// Like [`list`](Self::list), with the [`StateGuid`] of each snapshot: the identity of its content, which all its copies
     /// keep.
-    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         Ok(self.list(id).await?.into_iter().map(|snapshot| (snapshot, snapshot.into())).collect())
     }
 
@@ -273,7 +273,7 @@ pub trait Images: Send + Sync + Debug {
 #[async_trait]
 pub trait Streams: Send + Sync + Debug {
     /// Creates volume `to` from volume `from` of this pool, without copying data where the driver can. Snapshots keep
-    /// their [`Guid`].
+    /// their [`StateGuid`].
     async fn copy(
         &self,
         from: VolumeId,

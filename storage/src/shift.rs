@@ -16,7 +16,7 @@
 //! Guest ids beyond the map are stored unshifted, until a larger map includes them: the guest sees them as the overflow
 //! id, and the kernel ignores their set-uid bits. The guest must not run during a shift. The state and the journal are
 //! in the volume's directory, so a snapshot or copy of the whole directory includes them. An interrupted shift is
-//! completed before a snapshot or copy is made ([`finish_interrupted`]).
+//! completed before a snapshot or copy is made ([`finish_interrupted_shift`]).
 
 mod capability;
 mod foreign;
@@ -133,7 +133,7 @@ pub async fn current_map(root: &Path) -> Result<Option<IdMap>, Error> {
 
 /// Completes a shift that a crash has interrupted. Returns the id map of the tree, or `None` for the guest's own ids.
 /// Does blocking I/O.
-pub fn finish_interrupted(root: &Path) -> Result<Option<IdMap>, Error> {
+pub fn finish_interrupted_shift(root: &Path) -> Result<Option<IdMap>, Error> {
     let load_state = || read_state(&open_volume(root)?).map_err(|error| io_error(root, "read id map", error));
     if let Some(State::Moving { to, .. }) = load_state()? {
         shift_to(root, to, &mut || Ok(()))?;

@@ -26,22 +26,22 @@ use crate::{dir, zpool};
 const NAME_FILE: &str = "storage-id";
 
 /// Returns the directory's name, after assigning one if it has none.
-pub(crate) fn ensure_member_name(state_dir: &Path) -> io::Result<MemberName> {
+pub(crate) fn ensure_state_dir_name(state_dir: &Path) -> io::Result<MemberName> {
     if let Some(KnownName { name, is_certain }) = known_name(state_dir)? {
         // A name that was guessed because a disk could not be read must not become permanent.
         if is_certain && !fs::try_exists(state_dir.join(NAME_FILE))? {
-            store_member_name(state_dir, &name)?;
+            store_state_dir_name(state_dir, &name)?;
         }
         return Ok(name);
     }
     let name = new_name(state_dir, &uuid::Uuid::new_v4().simple().to_string())?;
-    store_member_name(state_dir, &name)?;
+    store_state_dir_name(state_dir, &name)?;
     Ok(name)
 }
 
 /// Whether `other_dir` is a copy of the state directory with this `name`: a different directory with the same name.
 pub(crate) fn is_copy(state_dir: &Path, other_dir: &Path, name: &MemberName) -> io::Result<bool> {
-    if is_same(state_dir, other_dir)? {
+    if is_same_or_missing(state_dir, other_dir)? {
         return Ok(false);
     }
     Ok(known_name(other_dir)?.is_some_and(|other_name| other_name.name == *name))
@@ -65,7 +65,7 @@ pub(crate) fn is_in_use(state_dir: &Path) -> io::Result<bool> {
 }
 
 /// Whether `other_dir` is the same directory as `state_dir`, or does not exist.
-fn is_same(state_dir: &Path, other_dir: &Path) -> io::Result<bool> {
+fn is_same_or_missing(state_dir: &Path, other_dir: &Path) -> io::Result<bool> {
     let Some(other_inode) = inode(other_dir)? else { return Ok(true) };
     Ok(inode(state_dir)? == Some(other_inode))
 }
@@ -107,7 +107,7 @@ fn known_name(state_dir: &Path) -> io::Result<Option<KnownName>> {
     Ok(name.map(|name| KnownName { name, is_certain }))
 }
 
-pub(crate) fn store_member_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
+pub(crate) fn store_state_dir_name(state_dir: &Path, name: &MemberName) -> io::Result<()> {
     block_in_place(|| {
         let tree = Tree::open(state_dir)?;
         tree.replace(NAME_FILE, format!("{name}\n").as_bytes(), 0o600)?;
@@ -161,21 +161,21 @@ mod tests {
         let here = dir.path().join("here");
         let there = dir.path().join("there");
         std::fs::create_dir(&here).unwrap();
-        let name = ensure_member_name(&here).unwrap();
-        assert_eq!(ensure_member_name(&here.join("")).unwrap(), name, "with a slash at the end");
+        let name = ensure_state_dir_name(&here).unwrap();
+        assert_eq!(ensure_state_dir_name(&here.join("")).unwrap(), name, "with a slash at the end");
         std::fs::rename(&here, &there).unwrap();
-        assert_eq!(ensure_member_name(&there).unwrap(), name);
+        assert_eq!(ensure_state_dir_name(&there).unwrap(), name);
         std::fs::create_dir(&here).unwrap();
-        assert_ne!(ensure_member_name(&here).unwrap(), name, "a new directory in its place gets a new name");
+        assert_ne!(ensure_state_dir_name(&here).unwrap(), name, "a new directory in its place gets a new name");
     }
 
     #[test]
     fn a_directory_of_an_older_release_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
         fill_like_earlier_release(dir.path());
-        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_state_dir_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
         std::fs::remove_dir_all(dir.path().join("storage-pools")).unwrap();
-        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
+        assert_eq!(ensure_state_dir_name(dir.path()).unwrap().as_str(), "basaltb27bbe08", "and keeps its name");
     }
 
     #[test]
@@ -183,14 +183,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fill_like_earlier_release(dir.path());
         std::fs::create_dir_all(dir.path().join("disks/old.bak")).unwrap();
-        assert_eq!(ensure_member_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
+        assert_eq!(ensure_state_dir_name(dir.path()).unwrap().as_str(), "basaltb27bbe08");
     }
 
     #[test]
     fn a_directory_whose_pools_are_elsewhere_has_the_name_of_its_path() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("raft")).unwrap();
-        let name = ensure_member_name(dir.path()).unwrap();
+        let name = ensure_state_dir_name(dir.path()).unwrap();
         assert!(name.as_str().ends_with(&path_digest(dir.path())[..8]), "{name}");
     }
 
@@ -204,8 +204,8 @@ mod tests {
         }
         std::fs::create_dir(&other).unwrap();
         std::os::unix::fs::symlink(&here, &link).unwrap();
-        let name = ensure_member_name(&here).unwrap();
-        ensure_member_name(&other).unwrap();
+        let name = ensure_state_dir_name(&here).unwrap();
+        ensure_state_dir_name(&other).unwrap();
         let copies = [&here, &copy, &other, &link, &dir.path().join("gone")];
         assert_eq!(copies.map(|other| is_copy(&here, other, &name).unwrap()), [false, true, false, false, false]);
     }

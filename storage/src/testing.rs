@@ -83,17 +83,17 @@ pub fn error_kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
 }
 
 /// Bytes that a volume uses.
-async fn used(store: &Store, id: VolumeId) -> u64 {
+async fn used_bytes(store: &Store, id: VolumeId) -> u64 {
     ok(store.volumes.usage(id).await)
 }
 
 /// Returns the root directory of a volume that was opened or created. Panics on an error, or if the volume is a disk.
-fn root_of(attached: Result<Attached, Error>) -> Root {
+fn expect_root(attached: Result<Attached, Error>) -> Root {
     expect_directory(ok(attached))
 }
 
 /// A new random volume id.
-fn id() -> VolumeId {
+fn new_volume_id() -> VolumeId {
     VolumeId(Uuid::new_v4())
 }
 
@@ -101,7 +101,7 @@ fn id() -> VolumeId {
 /// in the messages is `Volumes::ensure`, through which that function creates a volume unless it exists.
 async fn empty_volumes(subject: &Subject) {
     let store = &subject.store;
-    let id = id();
+    let id = new_volume_id();
     assert_eq!(ok(open_root(store, id).await), None);
     assert_eq!(error_kind(store.volumes.usage(id).await), ErrorKind::NotFound);
     assert_eq!(error_kind(store.volumes.resize(id, None, Accounting::default()).await), ErrorKind::NotFound);
@@ -121,7 +121,7 @@ async fn empty_volumes(subject: &Subject) {
     let volumes = ok(store.volumes.list().await);
     assert_eq!(volumes.len(), 1);
     assert_eq!((volumes[0].id, volumes[0].epoch, volumes[0].is_complete), (id, Epoch(1), true));
-    used(store, id).await;
+    used_bytes(store, id).await;
     let space = ok(store.volumes.space().await);
     assert!(space.total > 0 && space.used <= space.total, "{space:?}");
     ok(store.volumes.destroy(id).await);
@@ -132,7 +132,7 @@ async fn empty_volumes(subject: &Subject) {
 
 async fn epochs(subject: &Subject) {
     let store = &subject.store;
-    let id = id();
+    let id = new_volume_id();
     let root = ok(make_container_volume(store, id, Epoch(5), Origin::Empty, None).await);
     std::fs::write(root.path.join("kept"), b"x").expect("a root can be written");
     for wrong_epoch in [4, 6] {
@@ -150,8 +150,8 @@ async fn epochs(subject: &Subject) {
 async fn images(subject: &Subject) {
     let store = &subject.store;
     let (fingerprint, files) = &subject.image;
-    let first_id = id();
-    let second_id = id();
+    let first_id = new_volume_id();
+    let second_id = new_volume_id();
     assert!(!ok(store.images.has(fingerprint).await));
     assert_eq!(
         error_kind(make_container_volume(store, first_id, Epoch(1), Origin::Image(fingerprint), None).await),
@@ -196,7 +196,7 @@ async fn images(subject: &Subject) {
 
 async fn sizes(subject: &Subject) {
     let store = &subject.store;
-    let id = id();
+    let id = new_volume_id();
     assert_eq!(store.volumes.can_limit_files(), subject.supports_quotas);
     if !subject.supports_quotas {
         assert_eq!(
@@ -223,7 +223,7 @@ async fn sizes(subject: &Subject) {
         // If the image does not fit, no volume is created, and the error names the size.
         let (fingerprint, files) = &subject.image;
         ok(store.images.ensure(fingerprint, files, &Progress::new()).await);
-        let refused_id = self::id();
+        let refused_id = new_volume_id();
         let create_result =
             make_container_volume(store, refused_id, Epoch(1), Origin::Image(fingerprint), Some(4 << 10)).await;
         assert!(matches!(&create_result, Err(Error::Invalid { object, .. }) if object == "size"), "{create_result:?}");
@@ -242,7 +242,7 @@ async fn concurrency(subject: &Subject) {
 }
 
 async fn concurrent_volumes(subject: &Subject) {
-    let ids: Vec<_> = (0..16).map(|_| id()).collect();
+    let ids: Vec<_> = (0..16).map(|_| new_volume_id()).collect();
     // Use a small size if each volume has a file system of its own: sixteen of the default size take long to format.
     let size = subject.store.volumes.has_file_system_per_volume().then_some(16 << 20);
     let creations = futures_util::future::join_all(

@@ -24,7 +24,7 @@ pub fn raised_size_limit(used_bytes: u64) -> u64 {
 
 /// Whether a volume belongs to an instance, or is an independent storage volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Owner {
+pub enum VolumePurpose {
     /// The root volume of this instance.
     Instance(InstanceId),
     /// A storage volume, which any number of instances may use.
@@ -63,26 +63,26 @@ pub struct Accounting {
 /// it can serve as the base of an incremental transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Guid(pub Uuid);
+pub struct StateGuid(pub Uuid);
 
-impl From<SnapshotId> for Guid {
+impl From<SnapshotId> for StateGuid {
     /// A new state is identified by the id of the first snapshot that holds it.
     fn from(snapshot_id: SnapshotId) -> Self {
-        Guid(snapshot_id.0)
+        StateGuid(snapshot_id.0)
     }
 }
 
-impl fmt::Display for Guid {
+impl fmt::Display for StateGuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.0, f)
     }
 }
 
-impl FromStr for Guid {
+impl FromStr for StateGuid {
     type Err = uuid::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Uuid::parse_str(text).map(Guid)
+        Uuid::parse_str(text).map(StateGuid)
     }
 }
 
@@ -90,7 +90,7 @@ impl FromStr for Guid {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewVolume {
     pub id: VolumeId,
-    pub belongs_to: Owner,
+    pub belongs_to: VolumePurpose,
     /// The epoch to be stamped on the volume.
     pub epoch: Epoch,
     pub content: Content,
@@ -127,7 +127,7 @@ impl NewVolume {
     pub fn root(instance: InstanceId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
         let initial = InitialPermissions { mode: 0o755, ..InitialPermissions::default() };
         NewVolume {
-            belongs_to: Owner::Instance(instance),
+            belongs_to: VolumePurpose::Instance(instance),
             initial_permissions: initial,
             ..Self::custom(instance.into(), epoch, content, size)
         }
@@ -137,7 +137,7 @@ impl NewVolume {
     pub fn custom(id: VolumeId, epoch: Epoch, content: Content, size: Option<u64>) -> Self {
         NewVolume {
             id,
-            belongs_to: Owner::Custom,
+            belongs_to: VolumePurpose::Custom,
             epoch,
             content,
             size,
@@ -165,7 +165,7 @@ pub enum Origin<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundVolume {
     pub id: VolumeId,
-    pub belongs_to: Owner,
+    pub belongs_to: VolumePurpose,
     /// The epoch stamped on it; `Epoch(0)` for an incomplete volume without a stamp.
     pub epoch: Epoch,
     /// Number of bytes in use, if the driver knows it without extra I/O.

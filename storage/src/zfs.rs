@@ -75,7 +75,7 @@ use tokio::sync::{Mutex, RwLock};
 use self::argv::Flavour;
 use self::names::{Dataset, Names};
 use self::run::Zfs;
-use crate::{Error, Native, StorageHost, Store};
+use crate::{Error, NativeStreams, StorageHost, Store};
 pub(crate) use daemon::probe;
 pub(crate) use open::{grow, remove, take_over};
 
@@ -86,7 +86,7 @@ pub(crate) async fn open(
     config: &BTreeMap<String, String>,
 ) -> Result<Store, Error> {
     let driver = Arc::new(open::open(host, name, config).await?);
-    let native: Option<Arc<dyn Native>> = match driver.zfs.flavour {
+    let native: Option<Arc<dyn NativeStreams>> = match driver.zfs.flavour {
         Flavour::Kernel => Some(driver.clone()),
         Flavour::Fuse => None,
     };
@@ -105,7 +105,7 @@ pub(crate) struct ZfsStore {
     /// Held while a volume's dataset is exchanged for another one.
     exchange_lock: Arc<Mutex<()>>,
     /// Temporary clones that are not read any more and can be destroyed.
-    released_views: Arc<parking_lot::Mutex<Vec<Dataset>>>,
+    released_datasets: Arc<parking_lot::Mutex<Vec<Dataset>>>,
     /// Held while an image is unpacked, so that only one is unpacked at a time. Other images can be cloned meanwhile.
     unpack_lock: Arc<Mutex<()>>,
     /// True while the pool is known to have no backup bases (snapshots kept for incremental backups), which saves

@@ -10,7 +10,7 @@ use basalt_model::{MemberName, PoolName};
 use basalt_runtime::fs;
 
 use crate::loop_file;
-pub(crate) use label::{labelled_device, name_on};
+pub(crate) use label::{labelled_device, read_zpool_name};
 
 /// The name of a pool's zpool, unless the operator chose another one.
 pub(crate) fn default_name(member: &MemberName, pool: &PoolName) -> String {
@@ -21,7 +21,7 @@ pub(crate) fn default_name(member: &MemberName, pool: &PoolName) -> String {
 pub(crate) fn pools_in_default_files(state_dir: &Path) -> io::Result<Vec<PoolName>> {
     let mut pools = Vec::new();
     for (pool, path) in loop_file::list_files(state_dir, "img")? {
-        pools.extend(name_on(&path)?.map(|_| pool));
+        pools.extend(read_zpool_name(&path)?.map(|_| pool));
     }
     Ok(pools)
 }
@@ -41,7 +41,7 @@ pub(crate) fn creator_names(state_dir: &Path) -> io::Result<(Vec<MemberName>, bo
         let (Some(pool), Some(extension)) = (path.file_stem(), path.extension()) else { continue };
         // `POOL.import` is a directory whose entry `vdev` links to the pool's device, or to its file at another path.
         let vdev = if extension == "import" { path.join("vdev") } else { path.clone() };
-        let zpool = name_on(&vdev).unwrap_or_else(|error| {
+        let zpool = read_zpool_name(&vdev).unwrap_or_else(|error| {
             tracing::error!(vdev = %vdev.display(), %error, "cannot determine which zpool this belongs to");
             is_complete = false;
             None

@@ -1,11 +1,11 @@
 //! Raises and resolves the cluster warnings about this member's audit log. A separate task does this, so that the
-//! task that writes the log never waits for a quorum. A `Cause` is the key that identifies a warning.
+//! task that writes the log never waits for a quorum. A `WarningKey` is the key that identifies a warning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_model::decision::warning;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Command, Timestamp, WarningId, keys};
 use basalt_port::clock;
 use basalt_service::TaskContext;
@@ -30,11 +30,11 @@ pub(crate) async fn run(tasks: Arc<TaskContext>, mut health: watch::Receiver<Log
         let Some(member) = view.members.get(&local_member) else { continue };
         let member_url = format!("/1.0/cluster/members/{}", member.name);
         let with_cause = |(kind, message)| {
-            (Cause { kind, project: None, entity: member_url.clone(), node: Some(local_member) }, message)
+            (WarningKey { kind, project: None, entity: member_url.clone(), node: Some(local_member) }, message)
         };
-        let current_warnings: BTreeMap<Cause, String> =
+        let current_warnings: BTreeMap<WarningKey, String> =
             warnings_for(&health.borrow(), now).into_iter().map(with_cause).collect();
-        let is_own_warning = |cause: &Cause| {
+        let is_own_warning = |cause: &WarningKey| {
             matches!(cause.kind, Kind::AuditFailure | Kind::AuditRetention) && cause.node == Some(local_member)
         };
         for command in

@@ -28,7 +28,7 @@ fn to_wire(call: &Call, name: &AuthGroupName, group: &Group) -> wire::Group {
     {
         identities.entry(identity.id.method.as_str().into()).or_default().push(identity.id.id.clone());
     }
-    let may_inspect_server = call.caller.rights.has_on_server(Need::Inspect);
+    let may_inspect_server = call.caller.rights.has_on_server(Need::ViewCluster);
     let mapped_provider_groups =
         access_state.provider_groups.iter().filter(|(_, mapping)| may_inspect_server && mapping.groups.contains(name));
     wire::Group {

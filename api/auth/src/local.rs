@@ -6,7 +6,7 @@ pub(crate) mod totp;
 
 use std::time::Instant;
 
-use basalt_model::access::identity::Local;
+use basalt_model::access::identity::LocalCredentials;
 use basalt_model::access::login::{LoginCommand, Source};
 use basalt_model::access::{AccessCommand, Credential, Identity, IdentityId, Method};
 use basalt_model::{Command, Generation, StateView};
@@ -31,7 +31,7 @@ pub async fn create(call: Call, body: UserPost) -> ObjectResult<Link> {
         disabled: false,
         created_at: clock::now(),
         generation: Generation(1),
-        credential: Credential::Local(Local::default()),
+        credential: Credential::Local(LocalCredentials::default()),
     };
     call.propose(Command::Access(AccessCommand::AddIdentity(Box::new(user)))).await?;
     call.publish_event("identity-created", format!("/1.0/auth/identities/{id}"), None);
@@ -79,7 +79,7 @@ async fn reset_and_invite(call: &Call, user: IdentityId, resets_totp: bool) -> O
 }
 
 /// Returns the credentials of a local user that is enabled.
-pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<&'a Local> {
+pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<&'a LocalCredentials> {
     match &view.access.identities.get(user).filter(|identity| !identity.disabled)?.credential {
         Credential::Local(credentials) => Some(credentials),
         Credential::Tls | Credential::Oidc(_) | Credential::Bearer(_) => None,
@@ -90,9 +90,9 @@ pub(crate) fn credentials<'a>(view: &'a StateView, user: &IdentityId) -> Option<
 /// as for a wrong password.
 pub(crate) async fn verify_password(
     auth: &Authenticator,
-    stored_credentials: Option<&Local>,
+    stored_credentials: Option<&LocalCredentials>,
     password: &str,
-) -> Result<Local, Error> {
+) -> Result<LocalCredentials, Error> {
     let is_correct = auth
         .hasher
         .verify(stored_credentials.and_then(|credentials| credentials.password_hash.clone()), password)

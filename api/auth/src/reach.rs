@@ -7,14 +7,14 @@ use basalt_model::access::{AuthGroupName, Identity, IdentityId, Method, Need, Pe
 use basalt_service::identity::{all_identity_ids, display_name};
 use basalt_service::{Call, Error};
 
-/// Whether the caller may grant all of these permissions, and take them away. `Need::Tenancy` is the right to manage
+/// Whether the caller may grant all of these permissions, and take them away. `Need::ManageTenants` is the right to manage
 /// restricted projects, with their groups and identities.
 pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
     let rights = &call.caller.rights;
     let is_in_managed_project =
-        |p: &Permission| p.project.as_ref().is_some_and(|project| rights.has_in_project(Need::Tenancy, project));
-    rights.has_on_server(Need::Cluster)
-        || rights.has_anywhere(Need::Tenancy) && permissions.into_iter().all(is_in_managed_project)
+        |p: &Permission| p.project.as_ref().is_some_and(|project| rights.has_in_project(Need::ManageTenants, project));
+    rights.has_on_server(Need::EditCluster)
+        || rights.has_anywhere(Need::ManageTenants) && permissions.into_iter().all(is_in_managed_project)
 }
 
 /// Whether the caller may change an identity, or replace its credentials.
@@ -27,7 +27,7 @@ pub(crate) fn may_manage(call: &Call, id: &IdentityId) -> bool {
 
 /// Whether the caller may see who has these permissions.
 pub(crate) fn may_inspect<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
-    call.caller.rights.has_on_server(Need::Inspect) || may_grant(call, permissions)
+    call.caller.rights.has_on_server(Need::ViewCluster) || may_grant(call, permissions)
 }
 
 /// Whether `id` is an API token that the caller created.
@@ -38,7 +38,7 @@ pub(crate) fn is_own_token(call: &Call, id: &IdentityId) -> bool {
 
 /// Whether the caller may see an identity.
 pub(crate) fn may_see(call: &Call, id: &IdentityId) -> bool {
-    call.caller.rights.has_on_server(Need::Inspect)
+    call.caller.rights.has_on_server(Need::ViewCluster)
         || call.caller.id().as_ref() == Some(id)
         || is_own_token(call, id)
         || may_manage(call, id)

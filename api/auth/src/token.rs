@@ -104,7 +104,7 @@ fn resolve_expiry(call: &Call, text: &str) -> Result<Timestamp, Error> {
         return Err(Error::invalid("expiry", "must be between one second and 100 years, or `never`"));
     }
     if lifetime_secs.is_none_or(|lifetime_secs| lifetime_secs > DEFAULT_LIFETIME_SECS)
-        && !call.caller.rights.has_on_server(Need::Cluster)
+        && !call.caller.rights.has_on_server(Need::EditCluster)
     {
         return Err(Error::invalid("expiry", "only an administrator can choose more than 90d"));
     }

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_other_clients_lead_to_ours() {
+    fn commands_of_lxd_and_incus_get_a_hint() {
         let hint = |line: &str| command_hint(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(hint("basalt -q snapshot c1 s1").is_some_and(|hint| hint.contains("snapshot create")));
         assert!(hint("basalt restore c1 s1").is_some_and(|hint| hint.contains("snapshot restore")));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn launch_takes_what_it_is_given() {
+    fn launch_parses_its_image_name_and_options() {
         let line = "basalt launch debian c1 -c limits.cpu=2 -d root,size=1GiB -p default -p web --target node2 --empty";
         assert!(Cli::try_parse_from(line.split(' ')).is_err(), "an empty instance has no image");
         let line = "basalt launch debian c1 -c limits.cpu=2 -d root,size=1GiB -p default -p web --target node2";

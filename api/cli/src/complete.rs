@@ -88,7 +88,7 @@ fn add_key_completion(command: Command, path: &str, parent_kinds: Option<&[Strin
     let name = command.get_name().to_owned();
     command.mut_args(|argument| {
         if KEY_ARGUMENTS.contains(&argument.get_id().as_str()) {
-            let suffix = if takes_values(&argument) { "=" } else { "" };
+            let suffix = if takes_key_value_pairs(&argument) { "=" } else { "" };
             argument.add(ArgValueCompleter::new(KeyCompleter {
                 object_kinds: object_kinds.clone(),
                 command: name.clone(),
@@ -104,7 +104,7 @@ fn to_strings(object_kinds: ObjectKinds) -> Vec<String> {
     object_kinds.iter().map(|kind| (*kind).to_owned()).collect()
 }
 
-fn takes_values(argument: &Arg) -> bool {
+fn takes_key_value_pairs(argument: &Arg) -> bool {
     argument.get_value_names().is_some_and(|names| names.iter().any(|name| name.ends_with("KEY=VALUE")))
 }
 

@@ -70,7 +70,9 @@ pub(crate) fn read_optional_object<T: Serialize + DeserializeOwned + Default>(
 }
 
 /// Like [`read_optional_object`], but waits for the end of standard input without a time limit.
-pub(crate) fn wait_for_object<T: Serialize + DeserializeOwned + Default>(full_object: &impl Serialize) -> Result<T> {
+pub(crate) fn read_object_from_stdin<T: Serialize + DeserializeOwned + Default>(
+    full_object: &impl Serialize,
+) -> Result<T> {
     if io::stdin().is_terminal() {
         return Ok(T::default());
     }

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn cells_are_text_for_terminals_and_spreadsheets() {
+    fn control_characters_and_formulas_are_escaped() {
         let mut table = Table::new(["A", "B", "C", "D"]);
         table.add_row(["=1+1", "-5", "@x,y", "\x1b[2J"]);
         assert_eq!(table.render_csv(), "'=1+1,-5,\"'@x,y\",\\x1b[2J\n");

@@ -378,7 +378,7 @@ mod tests {
 
     use super::*;
 
-    fn refused<T: DeserializeOwned + fmt::Debug>(text: &str) -> String {
+    fn read_error_message<T: DeserializeOwned + fmt::Debug>(text: &str) -> String {
         let shown = json!({"name": "p", "used_by": []});
         read::<T>(text, &shown).unwrap_err().to_string()
     }
@@ -386,15 +386,15 @@ mod tests {
     #[test]
     fn unknown_fields_are_refused_with_their_line() {
         assert_eq!(
-            refused::<Put>("description: d\nConfig:\n  a: b\n"),
+            read_error_message::<Put>("description: d\nConfig:\n  a: b\n"),
             "line 2: unknown field \"Config\" (write config)"
         );
-        let nested = refused::<Acl>("ingress:\n- action: allow\n  destnation: 10.0.0.1\n");
+        let nested = read_error_message::<Acl>("ingress:\n- action: allow\n  destnation: 10.0.0.1\n");
         assert!(
             nested.starts_with("line 3: unknown field \"destnation\" in ingress (known fields: action, "),
             "{nested}"
         );
-        let empty = refused::<Acl>("ingress:\n- action: allow\n  destnation:\n");
+        let empty = read_error_message::<Acl>("ingress:\n- action: allow\n  destnation:\n");
         assert!(empty.starts_with("line 3: unknown field \"destnation\""), "{empty}");
     }
 
@@ -408,7 +408,7 @@ mod tests {
     fn only_empty_documents_may_follow() {
         let put: Put = read("---\ndescription: |\n  a\n  ---\n---\n# end\n\n---", &Value::Null).unwrap();
         assert_eq!(put.description.as_deref(), Some("a\n---\n"));
-        assert!(refused::<Put>("description: a\n---\ndescription: b\n---\n").contains("document"));
+        assert!(read_error_message::<Put>("description: a\n---\ndescription: b\n---\n").contains("document"));
     }
 
     #[test]
@@ -418,14 +418,14 @@ mod tests {
         assert_eq!(put, Put { description: Some("d".into()), ..Put::default() });
         let acl: Acl = read("ingress: [{action: drop}, {action: allow, id: 7}]", &shown).unwrap();
         assert_eq!(acl.ingress[1].action, "allow");
-        assert!(refused::<Put>("name: p").contains("\"name\" is not a writable field"));
+        assert!(read_error_message::<Put>("name: p").contains("\"name\" is not a writable field"));
     }
 
     #[test]
     fn an_empty_document_is_refused() {
         for nothing in ["", "\n", "# a comment\n", "---\n", "null", "~"] {
-            assert_eq!(refused::<Put>(nothing), "the input is empty; nothing was changed", "{nothing:?}");
-            assert_eq!(refused::<Map>(nothing), "the input is empty; nothing was changed", "{nothing:?}");
+            assert_eq!(read_error_message::<Put>(nothing), "the input is empty; nothing was changed", "{nothing:?}");
+            assert_eq!(read_error_message::<Map>(nothing), "the input is empty; nothing was changed", "{nothing:?}");
         }
     }
 

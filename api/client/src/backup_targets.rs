@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use basalt_types::backup_target::{BackupTarget, Post, RestorePost, RunPost, StoredBackup, VerifyPost};
+use basalt_types::backup_target::{BackupTarget, Post, RestorePost, StartBackupPost, StoredBackup, VerifyPost};
 use basalt_types::network::Put;
 use basalt_types::operation::Operation;
 use http::Method;
@@ -35,7 +35,7 @@ impl Client {
     }
 
     /// Backs up an instance or a volume now.
-    pub async fn back_up(&self, target: &str, request: &RunPost) -> Result<Operation> {
+    pub async fn back_up(&self, target: &str, request: &StartBackupPost) -> Result<Operation> {
         self.start_operation(Method::POST, backups_path(target), Some(request)).await
     }
 

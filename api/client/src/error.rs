@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_types::envelope::ErrorCause;
 use basalt_types::operation::Operation;
 
-type Cause = Box<dyn std::error::Error + Send + Sync>;
+type SourceError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -29,7 +29,7 @@ pub enum Error {
     Connect { target: String, source: io::Error },
     /// The connection failed during the request that `action` describes. It is unknown whether the member executed it.
     #[error("{action}: the connection failed")]
-    Transport { action: String, source: Cause },
+    Transport { action: String, source: SourceError },
     /// No response in time. It is unknown whether the member executed the request.
     #[error("{action}: no response within {} s", timeout.as_secs())]
     Deadline { action: String, timeout: Duration },
@@ -57,10 +57,10 @@ impl Error {
         Self::Protocol { action: action.into(), detail: detail.into() }
     }
 
-    pub(crate) fn transport(action: impl Into<String>, source: impl Into<Cause>) -> Self {
-        let source: Cause = source.into();
+    pub(crate) fn transport(action: impl Into<String>, source: impl Into<SourceError>) -> Self {
+        let source: SourceError = source.into();
         // Replace the TLS library's message for an unexpected EOF, which is written for programmers.
-        let source: Cause = if is_unexpected_eof(&*source) {
+        let source: SourceError = if is_unexpected_eof(&*source) {
             "the server closed the connection, possibly for a restart".into()
         } else {
             source
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_missing_leader_is_a_matter_of_elections() {
+    fn only_a_missing_quorum_gets_the_hint_about_elections() {
         let hint = |cause| Error::Api { code: 503, text: "storage pool leader is not available".into(), cause }.hint();
         assert!(hint(Some(ErrorCause::NoQuorum)).unwrap().contains("electing"));
         assert_eq!(hint(None), None);

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_comes_back_from_its_url() {
+    fn the_last_segment_of_a_url_is_unescaped() {
         for (url, name) in [
             ("/1.0/instances/c1?project=lab", "c1"),
             ("/1.0/storage-pools/p/volumes/custom/old%20B%C3%BCcher", "old Bücher"),

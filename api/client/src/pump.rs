@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_messages_are_those_of_the_contract() {
+    fn control_messages_have_the_wire_format_of_the_api() {
         assert_eq!(
             serde_json::from_str::<serde_json::Value>(&Control::Resize { columns: 120, rows: 40 }.to_json()).unwrap(),
             serde_json::json!({"command": "window-resize", "args": {"width": "120", "height": "40"}})

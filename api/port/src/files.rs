@@ -153,7 +153,7 @@ pub trait OpenFile: Send + Sync {
     /// Waits until all written data is durable.
     async fn sync(&self) -> Result<(), FileError>;
     /// Whether the file is known to have only one name and no extended attributes, such as an ACL.
-    async fn is_plain(&self) -> bool {
+    async fn has_no_links_or_xattrs(&self) -> bool {
         false
     }
 }

@@ -47,14 +47,14 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn says_share_and_speed() {
+    fn progress_shows_percentage_and_speed() {
         assert_eq!(progress_text("rootfs", 1_230_000, Some(12_300_000), SECOND), "rootfs: 10% (1.23MB/s)");
         assert_eq!(progress_text("rootfs", 999, None, SECOND), "rootfs: 999.00B (999.00B/s)");
         assert_eq!(progress_text("rootfs", 20, Some(10), SECOND), "rootfs: 100% (20.00B/s)");
     }
 
     #[test]
-    fn says_how_long_the_rest_takes() {
+    fn remaining_time_is_estimated() {
         let rest = |total| time_left_text(10, total, SECOND).unwrap();
         assert_eq!([rest(10), rest(130), rest(750), rest(40_000)], ["0s left", "12s left", "1m14s left", "1h06m left"]);
         assert_eq!((time_left_text(0, 10, SECOND), time_left_text(10, 0, SECOND)), (None, None));

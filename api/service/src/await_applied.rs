@@ -68,7 +68,7 @@ impl PendingMembers {
     }
 
     /// Adds a warning that names the pending members to the response.
-    pub(crate) fn add_warning(&self, response: Outcome) -> Outcome {
+    pub(crate) fn add_warning_to(&self, response: Outcome) -> Outcome {
         let format_warning = || format!("saved, but not yet applied on {}", self.0.join(", "));
         outcome::with_warnings(response, (!self.0.is_empty()).then(format_warning))
     }
@@ -80,7 +80,10 @@ impl Call {
     ///
     /// # Errors
     /// A member runs guests that the cluster does not know, so it leaves its firewall as it is.
-    pub(crate) async fn check_members_can_apply(&self, is_affected: impl Fn(NodeId) -> bool) -> Result<(), Error> {
+    pub(crate) async fn check_members_can_change_firewall(
+        &self,
+        is_affected: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Error> {
         let members =
             self.view.members.values().filter(|member| is_affected(member.id) && self.can_query_member(member));
         let members: Vec<&Member> = members.filter(|member| self.view.is_online(member.id)).collect();
@@ -97,11 +100,11 @@ impl Call {
         Ok(())
     }
 
-    /// Runs [`Self::check_members_can_apply`] on all members before a change of a network or its forwards. OVN networks
+    /// Runs [`Self::check_members_can_change_firewall`] on all members before a change of a network or its forwards. OVN networks
     /// are exempt, because the leader writes their changes to the northbound database.
-    pub(crate) async fn check_network_can_apply(&self, network: &NetworkKey) -> Result<(), Error> {
+    pub(crate) async fn check_members_can_apply_network_change(&self, network: &NetworkKey) -> Result<(), Error> {
         let is_on_hosts = self.view.networks.get(network).is_some_and(|network| network.kind != NetworkKind::Ovn);
-        self.check_members_can_apply(|_| is_on_hosts).await
+        self.check_members_can_change_firewall(|_| is_on_hosts).await
     }
 
     /// Waits until every member has applied `version`, which created `network` or added an object to it. Proposes

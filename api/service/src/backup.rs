@@ -84,7 +84,7 @@ pub fn index_of_backup(view: &StateView, backup: &Backup) -> Option<Index> {
 
 fn find(view: &StateView, volume: VolumeId, name: &str) -> Result<Backup, Error> {
     let mut ready_backups =
-        view.backups_of(volume).filter(|backup| backup.is_ready() && !view.is_in_transit_to_target(backup));
+        view.backups_of(volume).filter(|backup| backup.is_ready() && !view.is_being_sent_to_backup_target(backup));
     let matching_backup = ready_backups.find(|backup| backup.name.as_str() == name);
     matching_backup.cloned().ok_or_else(|| Error::NotFound(format!("Backup {name:?}")))
 }
@@ -96,7 +96,7 @@ pub fn get(call: &Call, volume: Volume<'_>, name: &str) -> ObjectResult<wire::Ba
 pub async fn create(call: &Call, volume: Volume<'_>, body: wire::Post) -> Outcome {
     let project = call.view.projects.get(volume.project());
     let key = &keys::project::RESTRICTED_BACKUPS;
-    if project.is_some_and(|project| restriction::blocks(project, key)) {
+    if project.is_some_and(|project| restriction::is_blocked_by_restriction(project, key)) {
         let project = volume.project().as_str();
         return Err(Error::restricted(key.name(), &format!("project {project:?} does not allow backups")));
     }
@@ -244,7 +244,7 @@ pub async fn delete(call: &Call, volume: Volume<'_>, name: &str) -> Outcome {
     let spec = operation_spec(call, "Deleting backup", volume, &backup.name);
     let deleted_event = prepare_event(call, volume, "backup-deleted", &backup.name);
     call.continue_in_operation(spec, |call, _| async move {
-        wait::backup::gone(&call.tasks, backup.volume, backup.id).await?;
+        wait::backup::until_deleted(&call.tasks, backup.volume, backup.id).await?;
         call.tasks.events.publish_lifecycle(deleted_event);
         Ok(Map::new())
     })
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_cannot_fill_the_headers_of_a_response() {
+    fn omission_warnings_are_limited_in_number_and_length() {
         assert_eq!(omission_warnings(vec!["b".into(), "a".into(), "b".into()]), ["left out: a", "left out: b"]);
         let many = omission_warnings((0..1000).map(|number| format!("{number:06}{}", "é".repeat(1000))).collect());
         assert_eq!((many.len(), many[MAX_LISTED_OMISSIONS].as_str()), (MAX_LISTED_OMISSIONS + 1, "left out: 980 more"));

@@ -37,8 +37,8 @@ fn to_wire(certificate: &Certificate) -> wire::Certificate {
 }
 
 /// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller that lacks the right `need` on the
-/// whole server finds only its own certificate. `Need::Inspect` is the right to read objects that belong to no project,
-/// and `Need::Cluster` is the right to change them.
+/// whole server finds only its own certificate. `Need::ViewCluster` is the right to read objects that belong to no project,
+/// and `Need::EditCluster` is the right to change them.
 fn find(call: &Call, fingerprint: &str, need: Need) -> Result<Certificate, Error> {
     let caller_certificate = call.caller.id().and_then(|id| identity::trusted_certificate(&call.view, &id));
     let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || caller_certificate == Some(*c);
@@ -94,7 +94,7 @@ pub async fn list(call: Call) -> ListResult<wire::Certificate> {
 }
 
 pub async fn get(call: Call, fingerprint: String) -> ObjectResult<wire::Certificate> {
-    let wire_certificate = to_wire(&find(&call, &fingerprint, Need::Inspect)?);
+    let wire_certificate = to_wire(&find(&call, &fingerprint, Need::ViewCluster)?);
     let etag = etag::of(&wire_certificate);
     outcome::with_etag(wire_certificate, &etag)
 }
@@ -223,7 +223,7 @@ fn changes_only_certificate(body: &wire::Put, current: &wire::Certificate) -> bo
 }
 
 pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> Outcome {
-    let current_record = find(&call, &fingerprint_prefix, Need::Cluster)?;
+    let current_record = find(&call, &fingerprint_prefix, Need::EditCluster)?;
     call.check_etag(|| etag::of(&to_wire(&current_record)))?;
     if !call.caller.has_full_access() && !changes_only_certificate(&body, &to_wire(&current_record)) {
         return Err(Error::Forbidden("only the certificate itself can be changed by its owner".into()));
@@ -268,7 +268,7 @@ pub async fn update(call: Call, fingerprint_prefix: String, body: wire::Put) -> 
 }
 
 pub async fn delete(call: Call, fingerprint_prefix: String) -> Outcome {
-    let fingerprint: Fingerprint = find(&call, &fingerprint_prefix, Need::Cluster)?.fingerprint;
+    let fingerprint: Fingerprint = find(&call, &fingerprint_prefix, Need::EditCluster)?.fingerprint;
     let location = format!("/1.0/certificates/{fingerprint}");
     call.propose(Command::Identity(IdentityCommand::RemoveCertificate(fingerprint))).await?;
     call.publish_event("certificate-deleted", location, None);

@@ -45,18 +45,19 @@ pub fn build_checkup(
     members::merge_host_checkups(state, answers, &mut checkup);
     if state.is_initialised() {
         members::add_member_differences(state, answers, &mut checkup);
-        checkup.add("quorum", members::check_quorum(state, raft_status, answers));
+        checkup.record_check("quorum", members::check_quorum(state, raft_status, answers));
         let is_about_target = |finding: &Finding| target.is_none_or(|member| finding.location == member);
         // Problems of pools are found among the warnings below. The check is registered here without findings, so that
         // it is listed as passed if there are no such problems.
-        checkup.add("pools", []);
-        checkup.add(
+        checkup.record_check("pools", []);
+        checkup.record_check(
             "warnings",
             warnings::findings_from_open_warnings(state, raft_status, answers, now).into_iter().filter(is_about_target),
         );
-        checkup.add("certificates", certificates::find_expiring(state, now).into_iter().filter(is_about_target));
+        checkup
+            .record_check("certificates", certificates::find_expiring(state, now).into_iter().filter(is_about_target));
         if target.is_none() {
-            checkup.add("backups", backups::check(state, now));
+            checkup.record_check("backups", backups::check(state, now));
         }
     }
     if checkup.hosts.is_empty() {

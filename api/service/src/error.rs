@@ -78,7 +78,7 @@ impl Error {
 
     /// Converts the error of one part of a request into an error for the whole request, with the text `message`.
     /// `LimitReached` keeps its variant and key, so that clients can recognise it. Any other error becomes `Refused`.
-    pub(crate) fn to_refusal(&self, message: String) -> Self {
+    pub(crate) fn for_whole_request(&self, message: String) -> Self {
         match self {
             Error::LimitReached { key, .. } => Error::LimitReached { key: key.clone(), message },
             Error::NoCapacity { message: step_message, detailed_message } => {
@@ -217,9 +217,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reached_limit_remains_the_cause_of_a_larger_request() {
+    fn limit_reached_is_kept_for_the_whole_request() {
         let error = Error::from(Rejected::LimitReached { key: "limits.disk".into(), why: "too large".into() });
-        let refusal = error.to_refusal(format!("cannot copy the volume: {error}"));
+        let refusal = error.for_whole_request(format!("cannot copy the volume: {error}"));
         assert_eq!(refusal.to_string(), "cannot copy the volume: limits.disk: too large");
         assert_eq!(refusal.typed_cause(), Some(ErrorCause::LimitReached { key: "limits.disk".into() }));
     }

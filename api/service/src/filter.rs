@@ -139,7 +139,7 @@ fn value_at_path<'a>(object: &'a Value, path: &str) -> Option<&'a Value> {
 mod tests {
     use super::*;
 
-    fn takes(filter: &str) -> bool {
+    fn matches_example(filter: &str) -> bool {
         let object = serde_json::json!({
             "name": "Web-1", "status": "Running", "type": "container", "ephemeral": false,
             "config": {"image.os": "ubuntu", "user.a b": "x"}, "profiles": ["default", "web"],
@@ -150,33 +150,33 @@ mod tests {
 
     #[test]
     fn compares() {
-        assert!(takes(""));
-        assert!(takes("status eq running"));
-        assert!(!takes("status eq run"));
-        assert!(takes("status eq run.*"));
-        assert!(takes("name eq (^web$|^web.*)"));
-        assert!(takes("status ne stopped"));
-        assert!(takes("not status eq stopped"));
-        assert!(!takes("not status ne stopped"));
-        assert!(takes("ephemeral eq false"));
-        assert!(takes("profiles eq web"));
-        assert!(takes("state.cpu.usage eq 5"));
+        assert!(matches_example(""));
+        assert!(matches_example("status eq running"));
+        assert!(!matches_example("status eq run"));
+        assert!(matches_example("status eq run.*"));
+        assert!(matches_example("name eq (^web$|^web.*)"));
+        assert!(matches_example("status ne stopped"));
+        assert!(matches_example("not status eq stopped"));
+        assert!(!matches_example("not status ne stopped"));
+        assert!(matches_example("ephemeral eq false"));
+        assert!(matches_example("profiles eq web"));
+        assert!(matches_example("state.cpu.usage eq 5"));
     }
 
     #[test]
     fn joins_from_left_to_right() {
-        assert!(takes("status eq running and type eq container"));
-        assert!(!takes("status eq running and type eq virtual-machine"));
-        assert!(takes("type eq virtual-machine or status eq running"));
-        assert!(!takes("status eq running or type eq container and name eq x"));
+        assert!(matches_example("status eq running and type eq container"));
+        assert!(!matches_example("status eq running and type eq virtual-machine"));
+        assert!(matches_example("type eq virtual-machine or status eq running"));
+        assert!(!matches_example("status eq running or type eq container and name eq x"));
     }
 
     #[test]
     fn reaches_into_objects() {
-        assert!(takes("config.image.os eq ubuntu"));
-        assert!(takes("\"config.user.a b\" eq x"));
-        assert!(!takes("config.none eq x"));
-        assert!(takes("config.none ne x"));
+        assert!(matches_example("config.image.os eq ubuntu"));
+        assert!(matches_example("\"config.user.a b\" eq x"));
+        assert!(!matches_example("config.none eq x"));
+        assert!(matches_example("config.none ne x"));
     }
 
     #[test]

@@ -14,11 +14,13 @@ use crate::identity::Identity;
 
 /// Whether the request can read or change what runs in a guest, and its caller is not an administrator.
 fn needs_check(caller: &Identity) -> bool {
-    // `Guest` is the right to run programs and access files, `Protect` to create and restore snapshots and backups, and
-    // `Recover` to rebuild instances. An administrator is a caller with the right `Cluster`.
-    let reaches_guest =
-        matches!(caller.required_right, Need::Console | Need::Guest | Need::Protect | Need::Recover | Need::Edit);
-    reaches_guest && !caller.rights.has_on_server(Need::Cluster)
+    // `GuestData` is the right to run programs and access files, `SnapshotsAndBackups` to create and restore snapshots and backups, and
+    // `Rebuild` to rebuild instances. An administrator is a caller with the right `EditCluster`.
+    let reaches_guest = matches!(
+        caller.required_right,
+        Need::Console | Need::GuestData | Need::SnapshotsAndBackups | Need::Rebuild | Need::Edit
+    );
+    reaches_guest && !caller.rights.has_on_server(Need::EditCluster)
 }
 
 /// Whether the objects of a project may give access to a host or to another project. This is true of every project that
@@ -31,7 +33,7 @@ fn host_access_error(object: &str, setting: &str, project: &ProjectName) -> Erro
     Error::Forbidden(format!(
         "{setting} gives {object} access to the host, which needs the right {:?}: ask an administrator to do this, or \
          to restrict project {project} and allow the setting there",
-        Need::Cluster.as_str()
+        Need::EditCluster.as_str()
     ))
 }
 
@@ -75,7 +77,9 @@ pub(crate) fn check_volume(caller: &Identity, state: &ClusterState, volume: &Cus
 /// Applies a command to a copy of `old_state`, and checks the instances, profiles and volumes that it has changed.
 /// Checking the result covers every kind of request, wherever the request takes its settings from.
 pub(crate) fn check_command(caller: &Identity, old_state: &ClusterState, command: &Command) -> Result<(), Error> {
-    if !needs_check(caller) || !caller.rights.project_needs.keys().any(|project| is_unconfined(old_state, project)) {
+    if !needs_check(caller)
+        || !caller.rights.needs_granted_by_project.keys().any(|project| is_unconfined(old_state, project))
+    {
         return Ok(());
     }
     let mut new_state = old_state.clone();
@@ -111,7 +115,7 @@ fn check_profiles(caller: &Identity, old_state: &ClusterState, new_state: &Clust
             return Err(host_access_error(&object, &setting, &profile.project));
         }
         for state in [old_state, new_state] {
-            let mut instances = state.profile_users(&profile.project, &profile.name);
+            let mut instances = state.instances_using_profile(&profile.project, &profile.name);
             instances.try_for_each(|instance| check_using_instance(caller, state, &object, instance))?;
         }
     }

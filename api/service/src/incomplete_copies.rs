@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use basalt_model::command::WarningCommand;
-use basalt_model::warning::{Cause, Kind, Status, Warning};
+use basalt_model::warning::{Kind, Status, Warning, WarningKey};
 use basalt_model::{Command, Timestamp, VolumeId, WarningId};
 use basalt_port::{PortError, clock};
 
@@ -44,8 +44,8 @@ async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) ->
     let view = tasks.view();
     let id = WarningId(volume.0);
     let volume = view.volume(volume).ok_or_else(|| Error::NotFound("Storage volume".into()))?;
-    // The `Cause` of a warning identifies what it is about.
-    let cause = Cause {
+    // The `WarningKey` of a warning identifies what it is about.
+    let cause = WarningKey {
         kind: Kind::IncompleteCopy,
         project: Some(volume.project().clone()),
         entity: volume.path(),
@@ -78,7 +78,7 @@ pub(crate) async fn record_transfer_end(tasks: &TaskContext, volume: VolumeId) {
 pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Error> {
     let Some(volume) = call.view.volume(id) else { return Ok(()) };
     let Some(warning) = call.view.warnings.get(&WarningId(id.0)) else { return Ok(()) };
-    if !is_recent(warning, clock::now()) {
+    if !still_protects_original(warning, clock::now()) {
         return Ok(());
     }
     let refusal = format!(
@@ -92,7 +92,7 @@ pub(crate) async fn check_deletion(call: &Call, id: VolumeId) -> Result<(), Erro
     Err(Error::Refused(refusal))
 }
 
-fn is_recent(warning: &Warning, now: Timestamp) -> bool {
+fn still_protects_original(warning: &Warning, now: Timestamp) -> bool {
     warning.status != Status::Resolved || now < warning.last_seen.plus_secs(MOVE_WINDOW_SECS)
 }
 
@@ -105,16 +105,16 @@ mod tests {
         let at = Timestamp(1);
         let open = Warning {
             id: WarningId(uuid::Uuid::nil()),
-            cause: Cause { kind: Kind::IncompleteCopy, project: None, entity: String::new(), node: None },
+            cause: WarningKey { kind: Kind::IncompleteCopy, project: None, entity: String::new(), node: None },
             message: String::new(),
             status: Status::New,
             count: 1,
             first_seen: at,
             last_seen: at,
         };
-        assert!(is_recent(&open, at.plus_secs(MOVE_WINDOW_SECS)));
+        assert!(still_protects_original(&open, at.plus_secs(MOVE_WINDOW_SECS)));
         let resolved = Warning { status: Status::Resolved, ..open };
-        assert!(is_recent(&resolved, at.plus_secs(MOVE_WINDOW_SECS - 1)));
-        assert!(!is_recent(&resolved, at.plus_secs(MOVE_WINDOW_SECS)));
+        assert!(still_protects_original(&resolved, at.plus_secs(MOVE_WINDOW_SECS - 1)));
+        assert!(!still_protects_original(&resolved, at.plus_secs(MOVE_WINDOW_SECS)));
     }
 }

@@ -166,7 +166,7 @@ async fn update(call: &Call, instance: &Instance, new_spec: Spec) -> Result<(Opt
     let affects_guest = !new_spec.is_same_for_guest(&instance.spec);
     let warnings = spec::warnings(&call.view, &instance.project, &new_spec, Some(instance));
     // An update keeps the volatile keys that it omits, so removing `volatile.apply_template` takes a separate command.
-    let template_key_removal = volatile::template_withdrawal_command(instance, &new_spec);
+    let template_key_removal = volatile::apply_template_removal_command(instance, &new_spec);
     let may_change_devices = new_spec.devices != instance.spec.devices || new_spec.profiles != instance.spec.profiles;
     if may_change_devices {
         spec::check_ineffective_settings(&call.view, &instance.project, &new_spec, Some(instance))?;

@@ -10,7 +10,7 @@ use crate::identity::Identity;
 
 /// Whether the caller may see the load and the capacity of members.
 pub(crate) fn may_see_load(caller: &Identity) -> bool {
-    caller.rights.has_on_server(Need::Inspect)
+    caller.rights.has_on_server(Need::ViewCluster)
 }
 
 /// Returns as much of the scheduler's answer as the caller may know.

@@ -44,7 +44,7 @@ const FILES_SOCKET: &str = "fs";
 ///
 /// # Errors
 /// A secret is missing, or this member may not connect to the server.
-fn parse_peer(call: &Call, field: &str, target: Target) -> Result<RemoteOperation, Error> {
+fn parse_remote_operation(call: &Call, field: &str, target: Target) -> Result<RemoteOperation, Error> {
     let Target { operation, certificate, mut secrets } = target;
     let mut take_secret = |name: &str| {
         let value = secrets.remove(name).filter(|secret| !secret.is_empty());
@@ -113,7 +113,7 @@ pub(crate) fn send(
     let payload = payload::build_payload(&call.view, volume, snapshot, without_snapshots)?;
     let description = if volume.instance().is_some() { "Migrating instance" } else { "Migrating storage volume" };
     let operation_spec = volume_resource::operation_spec(call, description, volume);
-    let peer = target.map(|target| parse_peer(call, "target", target)).transpose()?;
+    let peer = target.map(|target| parse_remote_operation(call, "target", target)).transpose()?;
     let class = if peer.is_some() { Class::Task } else { Class::Websocket };
     let lease = call.rights_lease();
     call.continue_in_operation(OperationSpec { class, may_cancel: true, ..operation_spec }, |call, handle| {
@@ -161,7 +161,7 @@ impl Mode {
     /// Reads the mode from the source of a request.
     pub(crate) fn parse(call: &Call, mode: &str, source: Target) -> Result<Self, Error> {
         match mode {
-            "pull" | "" => parse_peer(call, "source", source).map(Mode::Pull),
+            "pull" | "" => parse_remote_operation(call, "source", source).map(Mode::Pull),
             "push" => Ok(Mode::Push),
             other => Err(Error::invalid("source.mode", format!("{other:?} is neither pull nor push"))),
         }

@@ -243,7 +243,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
                 "is not member-specific: set it in the final request, without target",
             ));
         }
-        call.set_pending(object, kind.as_str(), member, body.config).await?;
+        call.set_pending_settings(object, kind.as_str(), member, body.config).await?;
         return outcome::created(&location);
     }
     // A new bridge spans the cluster (`bridge.scope=cluster`) by default, unless it has its own link to other hosts.
@@ -260,9 +260,9 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     let created_id = id.clone();
     let creation = async move { owned_call.await_network_or_undo(created_id, commit.version, removal).await };
     // `unconfirmed_members` are those that have not confirmed in time that they have set up the network.
-    let unconfirmed_members = call.complete_pending(pending_object(&id), creation).await?;
+    let unconfirmed_members = call.await_creation_and_clear_pending(pending_object(&id), creation).await?;
     call.publish_project_event("network-created", path(&id), &id.project);
-    outcome::with_warnings(unconfirmed_members.add_warning(outcome::created(&location)), warnings)
+    outcome::with_warnings(unconfirmed_members.add_warning_to(outcome::created(&location)), warnings)
 }
 
 /// Refuses a classless reverse zone (RFC 2317). It would get no records, because no address's reverse name is in it.
@@ -337,7 +337,7 @@ async fn update(
     let affects_members =
         await_applied::affects_hosts(&current_network.description, &current_network.config, &description, &config);
     if affects_members {
-        call.check_network_can_apply(&current_network.id()).await?;
+        call.check_members_can_apply_network_change(&current_network.id()).await?;
     }
     let has_new_dnsmasq_lines = new_values.contains_key(keys::bridge::RAW_DNSMASQ.name());
     if has_new_dnsmasq_lines {
@@ -388,7 +388,7 @@ async fn update(
         .chain(span::renumbering_warning(call, &leased_addresses));
     let address_warnings = address_warnings.chain(subnet::restart_warning(call, current_network));
     outcome::with_warnings(
-        unconfirmed_members.add_warning(outcome::done()),
+        unconfirmed_members.add_warning_to(outcome::done()),
         warnings.into_iter().chain(address_warnings),
     )
 }
@@ -400,7 +400,7 @@ pub async fn rename(call: Call, name: String, body: wire::Rename) -> Outcome {
     let commit = call.propose(Command::Network(NetworkCommand::Rename { name: network.id(), to: new_name })).await?;
     call.publish_project_event("network-renamed", path(&new_key), &new_key.project);
     let location = url(&new_key);
-    call.await_network_changes([new_key], commit.version).await?.add_warning(outcome::created(&location))
+    call.await_network_changes([new_key], commit.version).await?.add_warning_to(outcome::created(&location))
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
@@ -412,5 +412,5 @@ pub async fn delete(call: Call, name: String) -> Outcome {
     let network = call.find_network(&name)?;
     let commit = call.propose(Command::Network(NetworkCommand::Remove(network.id()))).await?;
     call.publish_project_event("network-deleted", path(&network.id()), &network.project);
-    call.await_network_deletion(network.kind, commit.version).await.add_warning(outcome::done())
+    call.await_network_deletion(network.kind, commit.version).await.add_warning_to(outcome::done())
 }

@@ -30,7 +30,7 @@ impl Call {
     }
 
     /// Stores `config` as the settings of a pending object for the named member.
-    pub(crate) async fn set_pending(
+    pub(crate) async fn set_pending_settings(
         &self,
         object: Object,
         driver: &str,
@@ -56,7 +56,7 @@ impl Call {
     /// Waits for `creation`, the future that completes the creation of an object, and then removes the object's pending
     /// record. If the creation is refused, the record is kept, so the object remains pending with its per-member
     /// settings.
-    pub(crate) async fn complete_pending<T: Send + 'static>(
+    pub(crate) async fn await_creation_and_clear_pending<T: Send + 'static>(
         &self,
         object: Option<Object>,
         creation: impl Future<Output = Result<T, Error>> + Send + 'static,

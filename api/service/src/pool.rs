@@ -19,7 +19,7 @@ use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
-use crate::volume::edit::wait_for_removals;
+use crate::volume::edit::wait_for_volume_removals;
 use crate::{etag, spec};
 
 /// Combines the statuses of a pool on all members into one of the values that clients know: `Errored` if the pool has
@@ -55,7 +55,7 @@ fn to_wire(call: &Call, pool: &Pool, node: Option<NodeId>) -> wire::Pool {
         config: effective_config(pool, node),
         status: overall_status(call, pool).into(),
         locations,
-        used_by: call.visible_urls(call.view.pool_user_urls(&pool.name)),
+        used_by: call.visible_urls(call.view.urls_of_objects_using_pool(&pool.name)),
     }
 }
 
@@ -172,7 +172,7 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
                 "is not member-specific: set it in the final request, without target",
             ));
         }
-        call.set_pending(object, kind.as_str(), member, config).await?;
+        call.set_pending_settings(object, kind.as_str(), member, config).await?;
         return outcome::created(&location);
     }
     if kind.uses_key(pool::CEPH_USER_NAME.name()) && !config.contains_key(pool::CEPH_USER_NAME.name()) {
@@ -201,10 +201,11 @@ pub async fn create(call: Call, body: wire::Post) -> Outcome {
     call.propose(Command::Pool(PoolCommand::Add(pool))).await?;
     let owned_call = call.clone();
     // These are the members that have not opened the new pool yet. The response warns about them.
-    let pending_members =
-        call.complete_pending(Some(object), async move { owned_call.await_pool_or_undo(name).await }).await?;
+    let pending_members = call
+        .await_creation_and_clear_pending(Some(object), async move { owned_call.await_pool_or_undo(name).await })
+        .await?;
     call.publish_event("storage-pool-created", location.clone(), None);
-    outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), fuse_warning)
+    outcome::with_warnings(pending_members.add_warning_to(outcome::created(&location)), fuse_warning)
 }
 
 /// Merges the per-member keys into the configuration of a shared pool, which must be the same on all members.
@@ -227,8 +228,8 @@ pub async fn delete(call: Call, name: String) -> Outcome {
         return outcome::done();
     }
     let pool = call.find_pool(&name)?;
-    if call.view.pool_user_urls(&pool.name).is_empty() {
-        wait_for_removals(&call, &pool.name).await;
+    if call.view.urls_of_objects_using_pool(&pool.name).is_empty() {
+        wait_for_volume_removals(&call, &pool.name).await;
     }
     call.propose(Command::Pool(PoolCommand::Remove(pool.name))).await?;
     call.publish_event("storage-pool-deleted", format!("/1.0/storage-pools/{name}"), None);

@@ -17,7 +17,7 @@ use crate::redact::HasGuestSecrets;
 use crate::{etag, render, spec};
 
 fn to_wire(call: &Call, profile: &Profile) -> wire::Profile {
-    let users = call.view.profile_users(&profile.project, &profile.name);
+    let users = call.view.instances_using_profile(&profile.project, &profile.name);
     let mut config = profile.config.clone();
     if !call.may_read_secrets_of(profile) {
         config.blank_secrets();
@@ -138,7 +138,8 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
     if may_resize {
         // Refuse limits that the pool of a container's disk cannot enforce.
         spec::unenforced::check_profile_users(&call.view, &new_profile, |project| call.caller.is_allowed_in(project))?;
-        let users: Vec<_> = call.view.profile_users(&current_profile.project, &current_profile.name).collect();
+        let users: Vec<_> =
+            call.view.instances_using_profile(&current_profile.project, &current_profile.name).collect();
         crate::root_size::check_content_fits(call, &update, &users).await?;
     }
     let commit = call.propose(update).await?;
@@ -153,7 +154,7 @@ async fn update(call: &Call, current_profile: &Profile, requested_profile: Profi
         PendingMembers::default()
     };
     // The response warns of the members on which the change has not taken effect yet.
-    pending_members.add_warning(outcome::done())
+    pending_members.add_warning_to(outcome::done())
 }
 
 pub async fn rename(call: Call, name: String, body: Rename) -> Outcome {

@@ -13,7 +13,7 @@ use basalt_model::keys::{Entry, project};
 use basalt_model::network::NetworkKind;
 use basalt_model::project::Project;
 use basalt_model::quota::{self, LimitAndUse};
-use basalt_model::restriction::{parse_uplink_subnet, set_default_access};
+use basalt_model::restriction::{parse_uplink_subnet, set_default_network_access};
 use basalt_model::{Command, Generation, GroupName, NetworkKey, NetworkName, PoolName, ProjectName, StateView};
 use basalt_port::clock;
 use basalt_types::network::{Put, Rename};
@@ -198,11 +198,11 @@ pub async fn create(call: Call, mut body: wire::Project) -> Outcome {
         name: name.clone(),
     };
     // A restricted project that could use every network of the default project gets a `restricted.networks.access`.
-    set_default_access(&call.view, &mut project);
+    set_default_network_access(&call.view, &mut project);
     if !call.caller.has_full_access() {
         managed::check_manager_config(&project.config, &basalt_types::Map::new())?;
     }
-    unbounded::check_count_limits(&project, None)?;
+    unbounded::check_snapshots_and_backups_are_limited(&project, None)?;
     call.propose(Command::Project(ProjectCommand::Add(project))).await?;
     let location = format!("/1.0/projects/{name}");
     call.publish_event("project-created", location.clone(), Some(&name));
@@ -250,11 +250,11 @@ async fn update(
         // The names in the list refer to the networks that the project used before `features.networks` changed.
         new_project.config.remove(NETWORK_ACCESS_KEY);
     }
-    set_default_access(&call.view, &mut new_project);
+    set_default_network_access(&call.view, &mut new_project);
     if !call.caller.has_full_access() {
         managed::check_manager_config(&new_project.config, &current_project.config)?;
     }
-    unbounded::check_count_limits(&new_project, Some(current_project))?;
+    unbounded::check_snapshots_and_backups_are_limited(&new_project, Some(current_project))?;
     let confinement_keys = [
         project::RESTRICTED.name(),
         project::RESTRICTED_DEVICES_NIC_FILTERING.name(),
@@ -264,7 +264,7 @@ async fn update(
     if confinement_keys.iter().any(|key| new_project.config.get(*key) != current_project.config.get(*key)) {
         let has_instances =
             |member| call.view.undeleted_instances_on(member).any(|instance| instance.project == current_project.name);
-        call.check_members_can_apply(has_instances).await?;
+        call.check_members_can_change_firewall(has_instances).await?;
     }
     let update = ProjectCommand::Update {
         name: new_project.name,

@@ -27,7 +27,7 @@ pub type StandbyCopyAges = BTreeMap<InstanceId, Vec<(NodeId, u64)>>;
 
 /// Whether this member has had no leader for so long that its copy of the state cannot be relied on for the condition
 /// of the other members.
-pub fn is_cut_off(raft_status: &RaftStatus) -> bool {
+pub fn is_cut_off_from_quorum(raft_status: &RaftStatus) -> bool {
     raft_status.is_view_stale && raft_status.since_leader_contact.is_none_or(|elapsed| elapsed >= LEADER_TIMEOUT)
 }
 
@@ -79,7 +79,7 @@ impl<'a> ProtectionAssessor<'a> {
             standby: failover::assess_standby_copies(self, instance),
             backup: backup::assess_volume(self.view, instance.id.into(), &mut self.backup_due_times),
         };
-        if !is_cut_off(self.raft_status) {
+        if !is_cut_off_from_quorum(self.raft_status) {
             return protection;
         }
         Protection {

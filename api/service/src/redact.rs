@@ -73,10 +73,10 @@ impl HasGuestSecrets for wire::Full {
 
 impl Call {
     /// Returns an instance or a snapshot of a project as the caller may see it. Reading its secrets requires
-    /// `Need::Guest`, the right to access the data of guests. The `filter` of a list request must be applied to the
+    /// `Need::GuestData`, the right to access the data of guests. The `filter` of a list request must be applied to the
     /// redacted object, because a caller could otherwise guess a secret by testing which filters match.
     pub fn redact_guest_secrets<T: HasGuestSecrets>(&self, project: &ProjectName, mut object: T) -> T {
-        if !self.caller.has_right(Need::Guest, project) {
+        if !self.caller.has_right(Need::GuestData, project) {
             object.blank_secrets();
         }
         object
@@ -85,21 +85,21 @@ impl Call {
     /// Whether the caller may read the secrets of a profile, because it can access guests that may use the profile.
     pub(crate) fn may_read_secrets_of(&self, profile: &Profile) -> bool {
         let shares_profiles = |project: &ProjectName| self.view.profile_project(project) == profile.project;
-        self.caller.has_right(Need::Guest, &profile.project)
+        self.caller.has_right(Need::GuestData, &profile.project)
             || self
                 .caller
                 .rights
-                .project_needs
+                .needs_granted_by_project
                 .iter()
-                .any(|(project, permissions)| permissions.has(Need::Guest) && shares_profiles(project))
+                .any(|(project, permissions)| permissions.has(Need::GuestData) && shares_profiles(project))
     }
 
     /// Returns the configuration of the server as the caller may see it: nothing without the right to read server-wide
-    /// objects (`Need::Inspect`), and no secrets without the right to change them (`Need::Cluster`).
+    /// objects (`Need::ViewCluster`), and no secrets without the right to change them (`Need::EditCluster`).
     pub fn redact_server_config(&self, mut config: Map) -> Map {
-        if !self.caller.rights.has_on_server(Need::Inspect) {
+        if !self.caller.rights.has_on_server(Need::ViewCluster) {
             config.clear();
-        } else if !self.caller.rights.has_on_server(Need::Cluster) {
+        } else if !self.caller.rights.has_on_server(Need::EditCluster) {
             blank_values(&mut config, |key| SERVER_SECRET_KEYS.contains(&key));
         }
         config

@@ -170,7 +170,7 @@ fn has_scheduled_backups(view: &StateView, instance: &Instance) -> bool {
 /// instance's id.
 pub fn backups(view: &StateView, id: impl Into<VolumeId>) -> Vec<basalt_types::backup::Backup> {
     view.backups_of(id)
-        .filter(|record| record.is_ready() && !view.is_in_transit_to_target(record))
+        .filter(|record| record.is_ready() && !view.is_being_sent_to_backup_target(record))
         .map(backup)
         .collect()
 }

@@ -63,7 +63,11 @@ pub(crate) fn check_volume_project_restriction(
     key: &Key<&'static str>,
 ) -> Result<(), Error> {
     let project = view.volume_project(&instance.project);
-    if view.projects.get(&project).is_some_and(|volume_project| restriction::blocks(volume_project, key)) {
+    if view
+        .projects
+        .get(&project)
+        .is_some_and(|volume_project| restriction::is_blocked_by_restriction(volume_project, key))
+    {
         return Err(Error::restricted(
             key.name(),
             &format!("project {:?} blocks this for its volumes", project.as_str()),

@@ -39,7 +39,7 @@ pub(crate) fn find_of_instance(state: &ClusterState, instance: &Instance, name: 
 }
 
 /// Like [`find`], for a custom volume. The result includes the volume configuration that is saved in the snapshot.
-pub(crate) fn find_of_custom(
+pub(crate) fn find_in_custom_volume(
     state: &ClusterState,
     volume: &CustomVolume,
     name: &str,
@@ -122,7 +122,7 @@ async fn propose_snapshot(
     for _ in 0..MAX_NAME_ATTEMPTS {
         let chosen_name = if name.is_empty() {
             let view = call.tasks.cluster.linearizable().await?;
-            let generated_name = snapshot_name::name(Volume { state: &view, ..volume }, created_at);
+            let generated_name = snapshot_name::next_name(Volume { state: &view, ..volume }, created_at);
             generated_name.map_err(|e| Error::invalid("config.snapshots.pattern", e))?
         } else {
             SnapshotName::new(name).map_err(|e| Error::invalid("name", e))?
@@ -144,7 +144,7 @@ pub(crate) async fn rename(call: &Call, volume: Volume<'_>, name: &str, new_name
             Command::Snapshot(SnapshotCommand::Rename { instance: instance.id, id, name: new_name.clone() })
         }
         Record::Custom(custom_volume) => {
-            let Snapshot { spec, expires_at, .. } = find_of_custom(volume.state, custom_volume, name)?;
+            let Snapshot { spec, expires_at, .. } = find_in_custom_volume(volume.state, custom_volume, name)?;
             let name = new_name.clone();
             let description = spec.description;
             Command::Volume(VolumeCommand::UpdateSnapshot {

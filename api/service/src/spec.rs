@@ -190,7 +190,7 @@ pub fn validate_devices(
     }
     let parsed_devices =
         devices.iter().filter_map(|(name, properties)| Some((name.clone(), device::parse(properties).ok()?)));
-    check_exclusive_settings(parsed_devices, &devices, current_devices)?;
+    check_device_conflicts(parsed_devices, &devices, current_devices)?;
     Ok(devices)
 }
 
@@ -221,7 +221,7 @@ pub fn validate_edited_devices(
 
 /// Checks that no device in `requested_devices` uses the interface name or the path of another device, because the
 /// guest would not start. Conflicts that already exist in `current_devices` are ignored.
-fn check_exclusive_settings(
+fn check_device_conflicts(
     parsed_devices: impl IntoIterator<Item = (String, Device)>,
     requested_devices: &Devices,
     current_devices: &Devices,
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_what_is_wrong() {
+    fn errors_name_the_invalid_field() {
         let text = |e: Error| e.to_string();
         assert!(
             text(validate_config(&ClusterState::default(), map(&[("colour", "red")])).unwrap_err())
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_stored_can_be_kept() {
+    fn unchanged_invalid_values_are_accepted() {
         let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         let stored = map(&[("raw.lxc", "nonsense")]);
         let edited = map(&[("raw.lxc", "nonsense"), ("user.a", "1")]);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_take_each_place_once() {
+    fn devices_cannot_share_a_path_or_interface_name() {
         let state = ClusterState::default();
         let nic = |name: &str| map(&[("type", "nic"), ("network", "br0"), ("name", name)]);
         let mount = |path: &str| map(&[("type", "disk"), ("source", "/srv"), ("path", path)]);

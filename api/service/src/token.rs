@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_round_trip_and_forgive_blanks() {
+    fn tokens_round_trip_and_tolerate_whitespace() {
         let token = JoinToken { server_name: "n2".into(), secret: "a:b".into(), ..JoinToken::default() };
         let text = encode(&token);
         let folded = format!("{}\n{}", &text[..10], &text[10..]);

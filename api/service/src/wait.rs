@@ -31,7 +31,7 @@ use crate::error::Error;
 use crate::operation::OperationHandle;
 
 pub use configuration::{Outcome, config_applied, omit_old_problems, was_reported_before, without_old_problems};
-pub use failover::{FailoverResult, taken_over};
+pub use failover::{FailoverResult, until_taken_over};
 pub use root::{moved, rebuilt, restored, restored_not_started_error};
 pub use transfer::{count_copy_rounds, transfer_progress, with_transfer_progress};
 
@@ -80,7 +80,7 @@ pub fn owner_offline_error(view: &StateView, id: impl Into<VolumeId>) -> Option<
 
 /// Like [`owner_offline_error`], for a request that is recorded in the replicated state, and will therefore be executed
 /// when the owner returns.
-fn deferred_request_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
+fn deferred_until_owner_online_error(view: &StateView, id: impl Into<VolumeId>) -> Option<Error> {
     owner_offline_error(view, id).map(|offline_error| {
         Error::Unavailable(format!("{offline_error}; the request will run when the member is back online"))
     })
@@ -204,7 +204,7 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
                 }
             });
         };
-        if let Some(offline_error) = deferred_request_error(view, instance.id) {
+        if let Some(offline_error) = deferred_until_owner_online_error(view, instance.id) {
             return Some(Err(offline_error));
         }
         let report = instance.current_report().filter(|r| r.request_number >= request)?;
@@ -224,10 +224,10 @@ pub async fn settled(tasks: &TaskContext, id: InstanceId, request: u64, desired_
 ///
 /// # Errors
 /// The owner could not delete the instance, or is offline.
-pub async fn gone(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
+pub async fn until_deleted(tasks: &TaskContext, id: InstanceId, request: u64) -> Result<(), Error> {
     until(tasks, |view| {
         let Some(instance) = view.instances.get(&id) else { return Some(Ok(())) };
-        if let Some(offline_error) = deferred_request_error(view, instance.id) {
+        if let Some(offline_error) = deferred_until_owner_online_error(view, instance.id) {
             return Some(Err(offline_error));
         }
         let report = instance.current_report().filter(|r| r.request_number >= request && r.phase == Phase::Failed)?;

@@ -92,7 +92,7 @@ impl AuditedRequest {
         let request_project = self.project();
         let project = request_project
             .iter()
-            .chain(identity.rights.project_needs.keys())
+            .chain(identity.rights.needs_granted_by_project.keys())
             .find(|project| identity.has_right(Need::View, project));
         Some(project.map(ToString::to_string).unwrap_or_default())
     }

@@ -49,7 +49,7 @@ impl VisibleState {
     }
 
     /// Returns the events that describe the changes from this state to `next_state`.
-    pub fn events_until(&self, next_state: &VisibleState) -> Vec<Value> {
+    pub fn events_for_change_to(&self, next_state: &VisibleState) -> Vec<Value> {
         let value_of = |config: &Config, key: &String| config.get(key).cloned().unwrap_or_default();
         let all_keys = self.config.keys().chain(next_state.config.keys().filter(|key| !self.config.contains_key(*key)));
         let value_pairs = all_keys.map(|key| (key, value_of(&self.config, key), value_of(&next_state.config, key)));
@@ -155,8 +155,9 @@ impl Listener {
             let id = self.id;
             let latest_view = self.api.latest_view();
             let visible_state_in = |view: &StateView| VisibleState::of_instance(view, view.instances.get(&id)?);
-            let changes =
-                visible_state_in(&self.reported_view)?.events_until(&visible_state_in(&latest_view)?).into_iter();
+            let changes = visible_state_in(&self.reported_view)?
+                .events_for_change_to(&visible_state_in(&latest_view)?)
+                .into_iter();
             self.queued_events.extend(changes.filter(|event| self.kinds.iter().any(|kind| event["type"] == **kind)));
             self.reported_view = latest_view;
         }
@@ -198,7 +199,7 @@ mod tests {
         };
         let before = seen(&[("user.a", "1"), ("user.b", "2"), ("user.c", "3")], &[("a", "disk"), ("b", "nic")]);
         let after = seen(&[("user.a", "1"), ("user.b", "x"), ("user.d", "4")], &[("b", "disk"), ("c", "nic")]);
-        let changes = before.events_until(&after);
+        let changes = before.events_for_change_to(&after);
         let reported: Vec<&Value> = changes.iter().map(|event| &event["metadata"]).collect();
         let expected = [
             json!({ "key": "user.b", "old_value": "2", "value": "x" }),
@@ -209,6 +210,6 @@ mod tests {
             json!({ "name": "c", "action": "added", "config": { "type": "nic" } }),
         ];
         assert_eq!(reported, expected.iter().collect::<Vec<_>>());
-        assert_eq!(after.events_until(&after), Vec::<Value>::new());
+        assert_eq!(after.events_for_change_to(&after), Vec::<Value>::new());
     }
 }

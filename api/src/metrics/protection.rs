@@ -47,7 +47,7 @@ pub(crate) fn render_instance_verdicts(call: &Call, cache: &StandbyCopyCache, in
 
 /// Renders whether each instance runs. A stopped instance has no usage metrics, and would look deleted without this
 /// gauge.
-pub(crate) fn render_running(instances: &[&Instance]) -> String {
+pub(crate) fn render_running_gauge(instances: &[&Instance]) -> String {
     const NAME: &str = "basalt_instance_running";
     if instances.is_empty() {
         return String::new();
@@ -64,7 +64,7 @@ fn instance_labels(instance: &Instance) -> String {
 }
 
 /// Renders the verdicts on all backup targets.
-pub(crate) fn render_target_verdicts(call: &Call) -> String {
+pub(crate) fn render_backup_target_verdicts(call: &Call) -> String {
     let raft_status = call.tasks.cluster.raft_status();
     let samples = call.view.backup_targets.values().map(|target| {
         (format!("target={:?}", target.name.as_str()), backup::assess_target(&call.view, &raft_status, target).level)

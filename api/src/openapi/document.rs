@@ -252,7 +252,7 @@ fn query_parameter(parameter: Parameter) -> Value {
         Parameter::AllProjects => {
             ("all-projects", json!({"type": "boolean"}), "Include all projects visible to the caller.")
         }
-        Parameter::Console => ("type", json!({"enum": ["console", "vga"]}), "Defaults to the text console."),
+        Parameter::ConsoleType => ("type", json!({"enum": ["console", "vga"]}), "Defaults to the text console."),
         Parameter::Files => (
             "files",
             string_schema(),

@@ -51,7 +51,7 @@ pub(crate) enum Parameter {
     All,
     AllProjects,
     /// The type of console.
-    Console,
+    ConsoleType,
     Cursor,
     /// Lists a directory with the attributes of its entries.
     Details,
@@ -157,7 +157,7 @@ impl Route {
     }
 
     /// Declares the query parameter `target`, which names the member that serves the request.
-    pub(crate) fn with_target(self) -> Self {
+    pub(crate) fn with_target_member_parameter(self) -> Self {
         self.with_parameters(&[Parameter::Target])
     }
 

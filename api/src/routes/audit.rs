@@ -15,7 +15,7 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     use Parameter::{Cursor, Identity, Limit, Object, OnlyProject, Search, Since, Until};
     vec![
-        Route::get("/1.0/audit", Access::Projects, Need::View, get, "Audit records of all members, newest first.")
+        Route::get("/1.0/audit", Access::Trusted, Need::View, get, "Audit records of all members, newest first.")
             .with_parameters(&[Since, Until, OnlyProject, Identity, Object, Search, Limit, Cursor])
             .returns::<Page>(),
     ]
@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
 async fn get(call: HttpCall) -> Reply {
     // A caller with the right to read objects that belong to no project is one of the cluster's staff, and sees all
     // records. A tenant sees only the records of its projects.
-    let is_staff = call.caller.rights.has_on_server(Need::Inspect);
+    let is_staff = call.caller.rights.has_on_server(Need::ViewCluster);
     let reader = if is_staff {
         ReaderScope::Everything
     } else {

@@ -1,8 +1,8 @@
 //! Routes for groups, identities and permissions. Routes with `Need::Nothing` require no right; they show each caller
 //! only the objects that it owns, or may manage or inspect.
 //!
-//! `Access::Projects` admits all trusted clients, including restricted ones. `Access::Admin` admits unrestricted
-//! clients and, on routes with `Need::Tenancy`, clients that have this right in some projects. `Access::AdminOrToken`
+//! `Access::Trusted` admits all trusted clients, including restricted ones. `Access::Unrestricted` admits unrestricted
+//! clients and, on routes with `Need::ManageTenants`, clients that have this right in some projects. `Access::UnrestrictedOrToken`
 //! also admits untrusted callers that present a token.
 
 mod credential;
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/identities",
-            Access::Projects,
+            Access::Trusted,
             Need::Nothing,
             |call: Call| identity::list(call, None),
             "Identities.",
@@ -33,7 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .lists::<wire::Identity>(),
         Route::get(
             "/identities/current",
-            Access::Projects,
+            Access::Trusted,
             Need::Nothing,
             identity::current::get,
             "The caller and its rights.",
@@ -41,8 +41,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns::<wire::Current>(),
         Route::post(
             "/identities/tls",
-            Access::AdminOrToken,
-            Need::Tenancy,
+            Access::UnrestrictedOrToken,
+            Need::ManageTenants,
             create_tls,
             "Adds a certificate with groups, creates a token for adding one, or redeems that token.",
         )
@@ -51,7 +51,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates_object(),
         Route::get(
             "/permissions",
-            Access::Projects,
+            Access::Trusted,
             Need::Nothing,
             list_permissions,
             "Permissions that can be granted.",
@@ -83,17 +83,20 @@ fn identity_routes(method: Method) -> Vec<Route> {
     let (replaces_groups_on_put, replaces_groups_on_patch) = (true, false);
     let delete = move |call: Call, name: String| identity::delete(call, method, name);
     // Any caller may delete the API tokens that it created.
-    let (access, need) =
-        if method == Method::Bearer { (Access::Projects, Need::Nothing) } else { (Access::Admin, Need::Tenancy) };
+    let (access, need) = if method == Method::Bearer {
+        (Access::Trusted, Need::Nothing)
+    } else {
+        (Access::Unrestricted, Need::ManageTenants)
+    };
     vec![
-        Route::get(&collection_path, Access::Projects, Need::Nothing, list, "Identities of one kind.")
+        Route::get(&collection_path, Access::Trusted, Need::Nothing, list, "Identities of one kind.")
             .lists::<wire::Identity>(),
-        Route::get(&object_path, Access::Projects, Need::Nothing, get, "An identity, by id or name.")
+        Route::get(&object_path, Access::Trusted, Need::Nothing, get, "An identity, by id or name.")
             .returns_editable::<wire::Identity>(),
         Route::put(
             &object_path,
-            Access::Admin,
-            Need::Tenancy,
+            Access::Unrestricted,
+            Need::ManageTenants,
             update_handler(replaces_groups_on_put),
             "Replaces the groups of an identity, or disables it.",
         )
@@ -103,8 +106,8 @@ fn identity_routes(method: Method) -> Vec<Route> {
         .edits_object(),
         Route::patch(
             &object_path,
-            Access::Admin,
-            Need::Tenancy,
+            Access::Unrestricted,
+            Need::ManageTenants,
             update_handler(replaces_groups_on_patch),
             "Adds an identity to groups, or disables it.",
         )
@@ -125,23 +128,24 @@ fn group_routes() -> Vec<Route> {
     use group::{create, delete, get, list, patch, put, rename};
     const OBJECT_PATH: &str = "/groups/{name}";
     vec![
-        Route::get("/groups", Access::Projects, Need::Nothing, list, "Groups of identities.").lists::<wire::Group>(),
-        Route::post("/groups", Access::Admin, Need::Tenancy, create, "Creates a group.")
+        Route::get("/groups", Access::Trusted, Need::Nothing, list, "Groups of identities.").lists::<wire::Group>(),
+        Route::post("/groups", Access::Unrestricted, Need::ManageTenants, create, "Creates a group.")
             .takes_json::<wire::Group>()
             .creates_object(),
-        Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A group of identities.")
+        Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A group of identities.")
             .returns_editable::<wire::Group>(),
-        Route::put(OBJECT_PATH, Access::Admin, Need::Tenancy, put, "Replaces the permissions of a group.")
+        Route::put(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, put, "Replaces the permissions of a group.")
             .merges_changes()
             .takes_json::<wire::GroupPut>()
             .edits_object(),
-        Route::patch(OBJECT_PATH, Access::Admin, Need::Tenancy, patch, "Adds permissions to a group.")
+        Route::patch(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, patch, "Adds permissions to a group.")
             .takes_json::<wire::GroupPut>()
             .edits_object(),
-        Route::post(OBJECT_PATH, Access::Admin, Need::Tenancy, rename, "Renames a group.")
+        Route::post(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, rename, "Renames a group.")
             .takes_json::<Rename>()
             .creates_object(),
-        Route::delete(OBJECT_PATH, Access::Admin, Need::Tenancy, delete, "Deletes a group.").returns_nothing(),
+        Route::delete(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, delete, "Deletes a group.")
+            .returns_nothing(),
     ]
 }
 
@@ -150,29 +154,36 @@ fn provider_group_routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/identity-provider-groups";
     const OBJECT_PATH: &str = "/identity-provider-groups/{name}";
     vec![
-        Route::get(COLLECTION_PATH, Access::Admin, Need::Inspect, list, "Mapped groups of the identity provider.")
-            .lists::<wire::ProviderGroup>(),
+        Route::get(
+            COLLECTION_PATH,
+            Access::Unrestricted,
+            Need::ViewCluster,
+            list,
+            "Mapped groups of the identity provider.",
+        )
+        .lists::<wire::ProviderGroup>(),
         Route::post(
             COLLECTION_PATH,
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             create,
             "Maps a group of the identity provider to groups.",
         )
         .takes_json::<wire::ProviderGroup>()
         .creates_object(),
-        Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A mapping.")
+        Route::get(OBJECT_PATH, Access::Unrestricted, Need::ViewCluster, get, "A mapping.")
             .returns_editable::<wire::ProviderGroup>(),
-        Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the groups of a mapping.")
+        Route::put(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, put, "Replaces the groups of a mapping.")
             .takes_json::<wire::ProviderGroup>()
             .edits_object(),
-        Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Adds groups to a mapping.")
+        Route::patch(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, patch, "Adds groups to a mapping.")
             .takes_json::<wire::ProviderGroup>()
             .edits_object(),
-        Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a mapping.")
+        Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a mapping.")
             .takes_json::<Rename>()
             .creates_object(),
-        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Deletes a mapping.").returns_nothing(),
+        Route::delete(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, delete, "Deletes a mapping.")
+            .returns_nothing(),
     ]
 }
 

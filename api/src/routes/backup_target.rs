@@ -1,6 +1,6 @@
 //! Routes for backup targets and the backups stored in them.
 //!
-//! `Access::Admin` admits unrestricted clients, and `Access::Projects` also restricted ones. `Access::ProjectWithOwn`
+//! `Access::Unrestricted` admits unrestricted clients, and `Access::Trusted` also restricted ones. `Access::ProjectWithOwn`
 //! admits a restricted client only if its project has its own volumes, instead of sharing those of the default project.
 
 use basalt_service::backup_target::{COLLECTION_URL, create, delete, find, get, list, patch, put, stored, verify};
@@ -18,31 +18,37 @@ pub(crate) fn routes() -> Vec<Route> {
 
 fn target_routes() -> Vec<Route> {
     vec![
-        Route::get("", Access::Admin, Need::Inspect, list, "Backup targets.")
+        Route::get("", Access::Unrestricted, Need::ViewCluster, list, "Backup targets.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::BackupTarget>(),
         Route::post(
             "",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             create,
             "Creates a backup target: a directory on a member, or an object store bucket.",
         )
-        .with_target()
+        .with_target_member_parameter()
         .takes_json::<wire::Post>()
         .creates_object(),
-        Route::get("/{name}", Access::Admin, Need::Inspect, get, "A backup target.")
+        Route::get("/{name}", Access::Unrestricted, Need::ViewCluster, get, "A backup target.")
             .returns_editable::<wire::BackupTarget>(),
-        Route::put("/{name}", Access::Admin, Need::Cluster, put, "Replaces the configuration of a backup target.")
-            .takes_json::<Put>()
-            .edits_object(),
-        Route::patch("/{name}", Access::Admin, Need::Cluster, patch, "Changes a backup target.")
+        Route::put(
+            "/{name}",
+            Access::Unrestricted,
+            Need::EditCluster,
+            put,
+            "Replaces the configuration of a backup target.",
+        )
+        .takes_json::<Put>()
+        .edits_object(),
+        Route::patch("/{name}", Access::Unrestricted, Need::EditCluster, patch, "Changes a backup target.")
             .takes_json::<Put>()
             .edits_object(),
         Route::delete(
             "/{name}",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             delete,
             "Removes a backup target. Its contents are kept.",
         )
@@ -52,18 +58,18 @@ fn target_routes() -> Vec<Route> {
 
 fn backup_routes() -> Vec<Route> {
     vec![
-        Route::get("/{name}/backups", Access::Projects, Need::View, stored::list, "Backups in a target, oldest first.")
+        Route::get("/{name}/backups", Access::Trusted, Need::View, stored::list, "Backups in a target, oldest first.")
             .lists::<wire::StoredBackup>(),
         Route::post(
             "/{name}/backups",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             stored::start_backup,
             "Backs up an instance or a storage volume now.",
         )
         .in_project()
-        .with_target()
-        .takes_json::<wire::RunPost>()
+        .with_target_member_parameter()
+        .takes_json::<wire::StartBackupPost>()
         .starts_operation(),
         Route::post(
             "/{name}/backups/{backup}",
@@ -73,31 +79,31 @@ fn backup_routes() -> Vec<Route> {
             "Creates an instance or storage volume from a backup.",
         )
         .in_project()
-        .with_target()
+        .with_target_member_parameter()
         .takes_json::<wire::RestorePost>()
         .starts_operation(),
         Route::delete(
             "/{name}/backups/{backup}",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             stored::delete,
             "Removes a backup that no other backup depends on.",
         )
         .returns_nothing(),
         Route::post(
             "/{name}/verify",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             verify::verify,
             "Restores a backup into a temporary instance, starts and deletes it, and records the result.",
         )
-        .with_target()
+        .with_target_member_parameter()
         .takes_json::<wire::VerifyPost>()
         .starts_operation(),
         Route::get(
             "/{name}/backups/{backup}/files",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             get_file,
             "A file, link or directory in a backup.",
         )

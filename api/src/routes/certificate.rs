@@ -1,8 +1,8 @@
-//! Routes for trusted certificates, and the tokens for adding one. `Need::Inspect` and `Need::Cluster` are the rights
+//! Routes for trusted certificates, and the tokens for adding one. `Need::ViewCluster` and `Need::EditCluster` are the rights
 //! to read and to change objects that belong to no project. Any authenticated identity satisfies `Need::Nothing`.
 //!
-//! `Access` says which callers reach a handler: `Admin` admits clients whose rights are not limited to projects,
-//! `Projects` also admits restricted clients, and `AdminOrToken` is `Admin` plus untrusted callers that have a token.
+//! `Access` says which callers reach a handler: `Unrestricted` admits clients whose rights are not limited to projects,
+//! `Trusted` also admits restricted clients, and `UnrestrictedOrToken` is `Unrestricted` plus untrusted callers that have a token.
 //! `serialized_on_leader` runs the requests on the leader, one at a time, under the lock with the given name.
 
 use basalt_service::certificate::{create, delete, get, list, update};
@@ -13,12 +13,12 @@ use crate::route::{Access, Need, Route};
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/certificates/{fingerprint}";
     vec![
-        Route::get("/1.0/certificates", Access::Admin, Need::Inspect, list, "Trusted certificates.")
+        Route::get("/1.0/certificates", Access::Unrestricted, Need::ViewCluster, list, "Trusted certificates.")
             .lists::<wire::Certificate>(),
         Route::post(
             "/1.0/certificates",
-            Access::AdminOrToken,
-            Need::Cluster,
+            Access::UnrestrictedOrToken,
+            Need::EditCluster,
             create,
             "Adds a trusted certificate, or creates a token for adding one.",
         )
@@ -26,11 +26,11 @@ pub(crate) fn routes() -> Vec<Route> {
         .creates_object()
         .starts_operation(),
         // A client whose rights are limited to projects can see and renew only its own certificate.
-        Route::get(OBJECT_PATH, Access::Projects, Need::Nothing, get, "A certificate.")
+        Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A certificate.")
             .returns_editable::<wire::Certificate>(),
         Route::put(
             OBJECT_PATH,
-            Access::Projects,
+            Access::Trusted,
             Need::Nothing,
             update,
             "Replaces the editable fields of a certificate.",
@@ -38,11 +38,11 @@ pub(crate) fn routes() -> Vec<Route> {
         .serialized_on_leader("certificates")
         .takes_json::<wire::Put>()
         .edits_object(),
-        Route::patch(OBJECT_PATH, Access::Projects, Need::Nothing, update, "Changes a certificate.")
+        Route::patch(OBJECT_PATH, Access::Trusted, Need::Nothing, update, "Changes a certificate.")
             .serialized_on_leader("certificates")
             .takes_json::<wire::Put>()
             .edits_object(),
-        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a trusted certificate.")
+        Route::delete(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, delete, "Removes a trusted certificate.")
             .returns_nothing(),
     ]
 }

@@ -10,22 +10,28 @@ use basalt_types::cluster::{Certificate, Cluster, Put, WebCertificate};
 use crate::call::HttpCall;
 use crate::route::{Access, Need, Route};
 
-/// Returns the routes. `Need::Inspect` is the right to read objects that belong to no project, and `Need::Cluster` the
-/// right to change them. `served_while_joining` also serves a route on the unix socket before this host is in a
+/// Returns the routes. `Need::ViewCluster` is the right to read objects that belong to no project, and `Need::EditCluster` the
+/// right to change them. `served_on_unix_socket_without_cluster` also serves a route on the unix socket before this host is in a
 /// cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/cluster", Access::Admin, Need::Inspect, get, "Membership of this server in a cluster.")
-            .served_while_joining()
-            .returns_editable::<Cluster>(),
-        Route::put("/1.0/cluster", Access::Admin, Need::Cluster, put, "Creates, joins or leaves a cluster.")
-            .served_while_joining()
+        Route::get(
+            "/1.0/cluster",
+            Access::Unrestricted,
+            Need::ViewCluster,
+            get,
+            "Membership of this server in a cluster.",
+        )
+        .served_on_unix_socket_without_cluster()
+        .returns_editable::<Cluster>(),
+        Route::put("/1.0/cluster", Access::Unrestricted, Need::EditCluster, put, "Creates, joins or leaves a cluster.")
+            .served_on_unix_socket_without_cluster()
             .takes_json::<Put>()
             .starts_operation(),
         Route::put(
             "/1.0/cluster/certificate",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             put_certificate,
             "Replaces the certificate of the API.",
         )
@@ -33,8 +39,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_nothing(),
         Route::put(
             "/1.0/cluster/web-certificate",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             put_web_certificate,
             "Replaces the certificate for browsers.",
         )
@@ -42,24 +48,24 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_nothing(),
         Route::post(
             "/1.0/cluster/ca",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             service::ca_rotation::post,
             "Replaces the CA of the cluster, and the key and the certificate of each member.",
         )
         .starts_operation(),
         Route::get(
             "/1.0/cluster/rebalance",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             rebalance::get,
             "Moves that would balance the load of the members.",
         )
         .returns::<Vec<basalt_types::migration::Plan>>(),
         Route::post(
             "/1.0/cluster/rebalance",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             rebalance::post,
             "Balances the load of the members.",
         )

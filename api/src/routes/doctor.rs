@@ -12,7 +12,7 @@ use basalt_port::clock;
 use basalt_port::doctor::NETWORKS_CHECK;
 use basalt_service::doctor::{HostCheckResponse, HostCheckResponses, bundle};
 use basalt_service::members::parse_response_metadata;
-use basalt_types::doctor::{Bundle, Checkup, Examined};
+use basalt_types::doctor::{Bundle, Checkup, HostMeasurements};
 use futures_util::future::{join, join_all};
 use http::StatusCode;
 
@@ -27,25 +27,31 @@ const BUNDLE_PATH: &str = "/1.0/support-bundle";
 /// How long another member may take to check its host.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Returns the routes. `served_while_joining` also serves a route on the unix socket before this host is in a cluster.
-/// `with_target` accepts the query parameter `target`, which limits the host checks to the member that it names.
+/// Returns the routes. `served_on_unix_socket_without_cluster` also serves a route on the unix socket before this host is in a cluster.
+/// `with_target_member_parameter` accepts the query parameter `target`, which limits the host checks to the member that it names.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get(DOCTOR_PATH, Access::Admin, Need::Inspect, get_checkup, "Problems of the hosts and of the cluster.")
-            .served_while_joining()
-            .with_target()
-            .returns::<Checkup>(),
-        // Reading objects that belong to no project (`Need::Inspect`) is not enough, because the logs name clients and
-        // the objects of all projects. `Need::Cluster` is the right to change such objects.
+        Route::get(
+            DOCTOR_PATH,
+            Access::Unrestricted,
+            Need::ViewCluster,
+            get_checkup,
+            "Problems of the hosts and of the cluster.",
+        )
+        .served_on_unix_socket_without_cluster()
+        .with_target_member_parameter()
+        .returns::<Checkup>(),
+        // Reading objects that belong to no project (`Need::ViewCluster`) is not enough, because the logs name clients and
+        // the objects of all projects. `Need::EditCluster` is the right to change such objects.
         Route::get(
             BUNDLE_PATH,
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             get_support_bundle,
             "Problems, configuration and logs, without secrets.",
         )
-        .served_while_joining()
-        .with_target()
+        .served_on_unix_socket_without_cluster()
+        .with_target_member_parameter()
         .returns::<Bundle>(),
     ]
 }
@@ -128,7 +134,8 @@ async fn check_this_host(call: &HttpCall, path: &str) -> Bundle {
         (member.name.to_string(), doctor.probe_link(&addresses.cluster_address, &addresses.api_address).await)
     });
     let (mut checkup, links) = join(doctor.examine(&call.view, &facts), join_all(links)).await;
-    let host_record = Examined { began: started_at.0, ended: clock::now().0, links: links.into_iter().collect() };
+    let host_record =
+        HostMeasurements { began: started_at.0, ended: clock::now().0, links: links.into_iter().collect() };
     checkup.hosts.insert(call.local_member_name(), host_record);
     let files = (path == BUNDLE_PATH)
         .then(|| bundle::host_files(local_member, &facts, &*call.ports.telemetry, doctor.recent_log()));

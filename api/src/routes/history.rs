@@ -1,6 +1,6 @@
 //! Routes for the past resource usage of instances, members and pools.
 //!
-//! `Access::Admin` admits only unrestricted clients, and `Access::Projects` also restricted ones.
+//! `Access::Unrestricted` admits only unrestricted clients, and `Access::Trusted` also restricted ones.
 
 use basalt_types::history::History;
 use basalt_watch::history::{self, Range};
@@ -14,7 +14,7 @@ pub(crate) fn routes() -> Vec<Route> {
     let routes = [
         Route::get(
             "/1.0/instances/{name}/history",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             instance_history,
             "Past usage of an instance.",
@@ -22,19 +22,19 @@ pub(crate) fn routes() -> Vec<Route> {
         .in_project(),
         Route::get(
             "/1.0/cluster/members/{name}/history",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             member_history,
             "Past usage of a member.",
         ),
         Route::get(
             "/1.0/storage-pools/{name}/history",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             pool_history,
             "Past usage of a pool on a member.",
         )
-        .with_target(),
+        .with_target_member_parameter(),
     ];
     routes.into_iter().map(|route| route.with_parameters(&[Parameter::Range]).returns::<History>()).collect()
 }

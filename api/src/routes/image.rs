@@ -1,7 +1,7 @@
 //! Routes for images.
 //!
 //! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
-//! `Access::Projects` admits all trusted clients, including restricted ones. `Need::Guest` is the right to read the
+//! `Access::Trusted` admits all trusted clients, including restricted ones. `Need::GuestData` is the right to read the
 //! data of guests, which includes exports.
 
 pub(crate) mod alias;
@@ -27,15 +27,9 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Image>(),
         // Needs `Need::Edit`, because the member connects to the named server, as it does when the caller creates an
         // instance from one of that server's images.
-        Route::get(
-            "/1.0/remote-images",
-            Access::Projects,
-            Need::Edit,
-            list_remote,
-            "Images of a simplestreams server.",
-        )
-        .with_parameters(&[Parameter::Server])
-        .returns::<Vec<wire::Image>>(),
+        Route::get("/1.0/remote-images", Access::Trusted, Need::Edit, list_remote, "Images of a simplestreams server.")
+            .with_parameters(&[Parameter::Server])
+            .returns::<Vec<wire::Image>>(),
         Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized_on_leader("images")
@@ -58,8 +52,8 @@ pub(crate) fn routes() -> Vec<Route> {
         // default project may create download secrets for the public and cached images among them.
         Route::post(
             "/1.0/images/{fingerprint}/secret",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             secret::create,
             "Creates a secret for one download of an image.",
         )

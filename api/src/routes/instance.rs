@@ -45,38 +45,44 @@ fn relative_routes() -> Vec<Route> {
     vec![
         Route::get(
             "",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             list,
             "Instances. `recursion` may end in `;fields=state.disk,state.network` to request expensive fields.",
         )
         .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
         .lists_by_recursion::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
-        Route::get("/{name}", Access::Projects, Need::View, get, "An instance.")
+        Route::get("/{name}", Access::Trusted, Need::View, get, "An instance.")
             .with_parameters(&[Parameter::Recursion])
             .returns_editable::<basalt_types::instance::Instance>(),
         // A PUT can also restore a snapshot, which needs only the right that is named here. For an edit, the handler
         // also requires `Need::Edit`.
-        Route::put("/{name}", Access::Projects, Need::Protect, put, "Replaces the editable fields of an instance.")
-            .takes_json::<Put>()
-            .edits_in_operation(),
-        Route::patch("/{name}", Access::Projects, Need::Edit, patch, "Changes an instance.")
+        Route::put(
+            "/{name}",
+            Access::Trusted,
+            Need::SnapshotsAndBackups,
+            put,
+            "Replaces the editable fields of an instance.",
+        )
+        .takes_json::<Put>()
+        .edits_in_operation(),
+        Route::patch("/{name}", Access::Trusted, Need::Edit, patch, "Changes an instance.")
             .merges_optimistically()
             .takes_json::<Put>()
             .edits_object(),
         Route::post(
             "/{name}",
-            Access::Projects,
+            Access::Trusted,
             Need::Edit,
             post,
             "Renames or moves an instance, or sends it to another server.",
         )
-        .with_target()
+        .with_target_member_parameter()
         .takes_json::<Rename>()
         .starts_operation(),
         Route::delete(
             "/{name}",
-            Access::Projects,
+            Access::Trusted,
             Need::Edit,
             delete::delete,
             "Deletes an instance. With `force`, its member may be offline and deletes it later.",
@@ -85,7 +91,7 @@ fn relative_routes() -> Vec<Route> {
         .starts_operation(),
         Route::get(
             "/{name}/access",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             access::list_for_instance,
             "Identities that may use an instance.",
@@ -93,16 +99,16 @@ fn relative_routes() -> Vec<Route> {
         .returns::<Vec<basalt_types::access::Entry>>(),
         Route::post(
             "/{name}/rebuild",
-            Access::Projects,
-            Need::Recover,
+            Access::Trusted,
+            Need::Rebuild,
             rebuild::rebuild,
             "Rebuilds the root disk of a stopped instance, from an image or empty.",
         )
         .takes_json::<basalt_types::instance::Rebuild>()
         .starts_operation(),
-        Route::post("/{name}/plan", Access::Projects, Need::View, plan::post, "Previews the move of an instance.")
+        Route::post("/{name}/plan", Access::Trusted, Need::View, plan::post, "Previews the move of an instance.")
             .works_without_quorum()
-            .with_target()
+            .with_target_member_parameter()
             .takes_json::<Rename>()
             .returns::<basalt_types::migration::Plan>(),
     ]
@@ -183,7 +189,7 @@ async fn get(call: HttpCall, name: String) -> Reply {
     let instance = call.find_instance(&name)?;
     // The full ETag includes a hash of secret values, with which a caller could test guesses of those values. So a
     // caller who may not read the secrets gets only the generation.
-    let may_read_secrets = call.caller.has_right(Need::Guest, &instance.project);
+    let may_read_secrets = call.caller.has_right(Need::GuestData, &instance.project);
     let etag = if may_read_secrets { volatile::compute_etag(&instance) } else { instance.generation.to_string() };
     if call.recursion() == 0 {
         return reply::sync_with_etag(

@@ -1,5 +1,5 @@
 //! Instance moves in progress, whether a user or the cluster started them. The routes are open to clients that are
-//! restricted to some projects (`Access::Projects`).
+//! restricted to some projects (`Access::Trusted`).
 
 use basalt_model::instance::{Instance, Move};
 use basalt_service::moves::{COLLECTION_URL, delete, get, to_wire};
@@ -12,13 +12,13 @@ use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     let relative_routes = vec![
-        Route::get("", Access::Projects, Need::View, list, "Instance moves in progress.")
+        Route::get("", Access::Trusted, Need::View, list, "Instance moves in progress.")
             .with_parameters(&[Parameter::AllProjects])
             .lists::<Migration>(),
-        Route::get("/{name}", Access::Projects, Need::View, get, "The move of an instance.").returns::<Migration>(),
+        Route::get("/{name}", Access::Trusted, Need::View, get, "The move of an instance.").returns::<Migration>(),
         Route::delete(
             "/{name}",
-            Access::Projects,
+            Access::Trusted,
             Need::Edit,
             delete,
             "Cancels the move of an instance, which stays on its member.",

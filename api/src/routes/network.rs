@@ -1,6 +1,6 @@
 //! Routes for managed networks and for the objects that belong to them.
 //!
-//! `Access` says which kinds of clients may call a route. `Access::Projects` admits all trusted clients, including
+//! `Access` says which kinds of clients may call a route. `Access::Trusted` admits all trusted clients, including
 //! restricted ones.
 
 mod acl;
@@ -24,15 +24,15 @@ pub(crate) fn routes() -> Vec<Route> {
     /// Unrestricted clients, and restricted ones whose project has its own networks.
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     vec![
-        Route::get("/1.0/networks", Access::Projects, Need::View, list, "Networks.")
+        Route::get("/1.0/networks", Access::Trusted, Need::View, list, "Networks.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Network>(),
         Route::post("/1.0/networks", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a network.")
-            .with_target()
+            .with_target_member_parameter()
             .takes_json::<wire::Post>()
             .creates_object(),
-        Route::get("/1.0/networks/{name}", Access::Projects, Need::View, get, "A network.")
-            .with_target()
+        Route::get("/1.0/networks/{name}", Access::Trusted, Need::View, get, "A network.")
+            .with_target_member_parameter()
             .returns_editable::<wire::Network>(),
         Route::put("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a network's configuration.")
             .takes_json::<wire::Put>()
@@ -47,7 +47,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_nothing(),
         Route::get(
             "/1.0/network-allocations",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             allocation::list,
             "Addresses in use, with the objects that use them.",

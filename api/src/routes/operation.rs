@@ -29,24 +29,24 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/1.0/operations",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             list,
             "Operations by status: URLs, or objects with `recursion`.",
         )
-        .served_while_joining()
+        .served_on_unix_socket_without_cluster()
         .in_project()
         .with_parameters(&[Parameter::AllProjects, Parameter::Recursion])
         .returns::<BTreeMap<String, Vec<Value>>>(),
-        Route::get("/1.0/operations/{id}", Access::Projects, Need::View, get, "An operation.")
-            .served_while_joining()
+        Route::get("/1.0/operations/{id}", Access::Trusted, Need::View, get, "An operation.")
+            .served_on_unix_socket_without_cluster()
             .returns::<Operation>(),
-        Route::delete("/1.0/operations/{id}", Access::Projects, Need::Power, delete, "Cancels an operation.")
+        Route::delete("/1.0/operations/{id}", Access::Trusted, Need::StartAndStop, delete, "Cancels an operation.")
             .works_without_quorum()
-            .served_while_joining()
+            .served_on_unix_socket_without_cluster()
             .returns_nothing(),
         Route::get("/1.0/operations/{id}/wait", Access::Public, Need::Nothing, wait, "Waits for an operation to end.")
-            .served_while_joining()
+            .served_on_unix_socket_without_cluster()
             .with_parameters(&[Parameter::Timeout, Parameter::Secret])
             .returns::<Operation>(),
         Route::get(
@@ -56,7 +56,7 @@ pub(crate) fn routes() -> Vec<Route> {
             websocket,
             "A stream of an operation.",
         )
-        .served_while_joining()
+        .served_on_unix_socket_without_cluster()
         .with_parameters(&[Parameter::Secret])
         .upgrades_to_protocol("a websocket"),
     ]

@@ -6,12 +6,12 @@ use basalt_types::profile as wire;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::Projects` admits all trusted clients. `Access::ProjectWithOwn` admits a client that is
+/// Returns the routes. `Access::Trusted` admits all trusted clients. `Access::ProjectWithOwn` admits a client that is
 /// restricted to certain projects only if the project has its own profiles instead of sharing those of the default
 /// project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/profiles", Access::Projects, Need::View, list, "Profiles.")
+        Route::get("/1.0/profiles", Access::Trusted, Need::View, list, "Profiles.")
             .in_project()
             .with_parameters(&[Parameter::AllProjects])
             .lists::<wire::Profile>(),
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .in_project()
         .takes_json::<wire::Profile>()
         .creates_object(),
-        Route::get("/1.0/profiles/{name}", Access::Projects, Need::View, get, "A profile.")
+        Route::get("/1.0/profiles/{name}", Access::Trusted, Need::View, get, "A profile.")
             .in_project()
             .returns_editable::<wire::Profile>(),
         Route::put(

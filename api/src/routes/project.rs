@@ -7,38 +7,38 @@ use basalt_types::project as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. `Access::Projects` admits all trusted clients, including those that are restricted to certain
-/// projects. `Need::Tenancy` is the right to manage restricted projects. With that need, `Access::Admin` admits
+/// Returns the routes. `Access::Trusted` admits all trusted clients, including those that are restricted to certain
+/// projects. `Need::ManageTenants` is the right to manage restricted projects. With that need, `Access::Unrestricted` admits
 /// unrestricted clients, and also clients that have the right only in some projects.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         // This route needs no rights: `incus remote add` fails without the list, and a new OpenID Connect user has no
         // rights yet.
-        Route::get("/1.0/projects", Access::Projects, Need::Nothing, list, "Projects that the caller may view.")
+        Route::get("/1.0/projects", Access::Trusted, Need::Nothing, list, "Projects that the caller may view.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Project>(),
-        Route::post("/1.0/projects", Access::Admin, Need::Tenancy, create, "Creates a project.")
+        Route::post("/1.0/projects", Access::Unrestricted, Need::ManageTenants, create, "Creates a project.")
             .takes_json::<wire::Project>()
             .creates_object(),
-        Route::get("/1.0/projects/{name}", Access::Projects, Need::View, get, "A project.")
+        Route::get("/1.0/projects/{name}", Access::Trusted, Need::View, get, "A project.")
             .returns_editable::<wire::Project>(),
-        Route::put("/1.0/projects/{name}", Access::Admin, Need::Tenancy, put, "Replaces a project.")
+        Route::put("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, put, "Replaces a project.")
             .takes_json::<Put>()
             .edits_object(),
-        Route::patch("/1.0/projects/{name}", Access::Admin, Need::Tenancy, patch, "Changes a project.")
+        Route::patch("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, patch, "Changes a project.")
             .takes_json::<Put>()
             .edits_object(),
-        Route::post("/1.0/projects/{name}", Access::Admin, Need::Tenancy, rename, "Renames a project.")
+        Route::post("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, rename, "Renames a project.")
             .takes_json::<Rename>()
             .starts_operation(),
-        Route::delete("/1.0/projects/{name}", Access::Admin, Need::Tenancy, delete, "Removes a project.")
+        Route::delete("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, delete, "Removes a project.")
             .with_parameters(&[Parameter::Force])
             .returns_nothing(),
-        Route::get("/1.0/projects/{name}/state", Access::Projects, Need::View, state, "Limits and usage of a project.")
+        Route::get("/1.0/projects/{name}/state", Access::Trusted, Need::View, state, "Limits and usage of a project.")
             .returns::<wire::State>(),
         Route::get(
             "/1.0/projects/{name}/access",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             access::list_for_project,
             "Identities that may use a project.",

@@ -41,21 +41,27 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0", Access::Public, Need::Nothing, get, "The server, its configuration and its capabilities.")
             .served_without_cluster()
             .in_project()
-            .with_target()
+            .with_target_member_parameter()
             .returns_editable::<Server>(),
         // `PUT` unsets each current key that the request omits. Like `PATCH`, it therefore depends on the current
         // configuration, and `merges_changes` makes it run again if a concurrent change conflicts with it.
-        Route::put("/1.0", Access::Admin, Need::Cluster, put, "Replaces the configuration of the cluster.")
+        Route::put("/1.0", Access::Unrestricted, Need::EditCluster, put, "Replaces the configuration of the cluster.")
             .merges_changes()
-            .served_while_joining()
-            .with_target()
+            .served_on_unix_socket_without_cluster()
+            .with_target_member_parameter()
             .takes_json::<Put>()
             .edits_object(),
-        Route::patch("/1.0", Access::Admin, Need::Cluster, patch, "Changes keys of the cluster's configuration.")
-            .served_while_joining()
-            .with_target()
-            .takes_json::<Put>()
-            .edits_object(),
+        Route::patch(
+            "/1.0",
+            Access::Unrestricted,
+            Need::EditCluster,
+            patch,
+            "Changes keys of the cluster's configuration.",
+        )
+        .served_on_unix_socket_without_cluster()
+        .with_target_member_parameter()
+        .takes_json::<Put>()
+        .edits_object(),
         Route::get(
             "/1.0/metadata/configuration",
             Access::Public,
@@ -197,8 +203,8 @@ async fn set_member_keys(call: &HttpCall, member_keys: Map) -> Reply {
     let mut request = request.map_err(|e| Error::Internal(e.to_string()))?;
     // The request does not pass through the router, so the route's requirements are attached here.
     request.extensions_mut().insert(Rules {
-        access: Access::Admin,
-        need: Need::Cluster,
+        access: Access::Unrestricted,
+        need: Need::EditCluster,
         consistency: Consistency::Serialized(MEMBERS_LOCK),
         served_without_cluster: ServedWithoutCluster::Nobody,
     });

@@ -1,5 +1,5 @@
 //! `/1.0/instance-watch` streams the list of instances and its changes. `/1.0/instance-plan` previews the placement of
-//! a new instance. Both are open to clients that are restricted to some projects (`Access::Projects`).
+//! a new instance. Both are open to clients that are restricted to some projects (`Access::Trusted`).
 
 use std::time::Duration;
 
@@ -24,22 +24,16 @@ const MAX_RECEIVED_BYTES: usize = 1024;
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/instance-watch", Access::Projects, Need::View, watch, "Instances and their changes.")
+        Route::get("/1.0/instance-watch", Access::Trusted, Need::View, watch, "Instances and their changes.")
             .in_project()
             .with_parameters(&[Parameter::AllProjects])
             .upgrades_to_protocol("a websocket, on which each text frame is a `WatchMessage`"),
-        Route::post(
-            "/1.0/instance-plan",
-            Access::Projects,
-            Need::View,
-            plan,
-            "Previews where a new instance would go.",
-        )
-        .works_without_quorum()
-        .in_project()
-        .with_target()
-        .takes_json::<Post>()
-        .returns::<Plan>(),
+        Route::post("/1.0/instance-plan", Access::Trusted, Need::View, plan, "Previews where a new instance would go.")
+            .works_without_quorum()
+            .in_project()
+            .with_target_member_parameter()
+            .takes_json::<Post>()
+            .returns::<Plan>(),
     ]
 }
 

@@ -26,17 +26,17 @@ pub(crate) enum Access {
     /// Trusted clients and metrics certificates; all callers if `core.metrics_authentication` is off.
     Metrics,
     /// Trusted clients, including restricted ones.
-    Projects,
-    /// [`Access::Projects`], and untrusted callers with a secret, which the handler checks.
-    ProjectsOrSecret,
+    Trusted,
+    /// [`Access::Trusted`], and untrusted callers with a secret, which the handler checks.
+    TrustedOrSecret,
     /// Unrestricted clients, and restricted ones whose project owns objects of this kind instead of sharing those of
     /// the default project.
     ProjectWithOwn(ProjectFeature),
-    /// Unrestricted clients. If the route needs `Need::Tenancy`, the right to manage restricted projects, also clients
+    /// Unrestricted clients. If the route needs `Need::ManageTenants`, the right to manage restricted projects, also clients
     /// that have this right in some projects. The handler limits them to those projects.
-    Admin,
-    /// [`Access::Admin`], and untrusted callers with a token, which the handler checks.
-    AdminOrToken,
+    Unrestricted,
+    /// [`Access::Unrestricted`], and untrusted callers with a token, which the handler checks.
+    UnrestrictedOrToken,
 }
 
 impl Access {
@@ -48,14 +48,16 @@ impl Access {
         match (&identity.principal.trust, self) {
             (Trust::Full, _) | (_, Access::Public) => true,
             (Trust::Projects(_), Access::Metrics) if identity.rights.can_view_metrics || are_metrics_public => true,
-            (Trust::Projects(_), Access::Admin | Access::AdminOrToken) if identity.required_right != Need::Tenancy => {
+            (Trust::Projects(_), Access::Unrestricted | Access::UnrestrictedOrToken)
+                if identity.required_right != Need::ManageTenants =>
+            {
                 false
             }
             (Trust::Projects(_), _) => identity.rights.has_anywhere(identity.required_right),
             (Trust::Metrics, Access::Metrics) => true,
             (Trust::Untrusted, Access::Metrics) => are_metrics_public,
             (Trust::Metrics | Trust::Untrusted, access) => {
-                matches!(access, Access::ProjectsOrSecret | Access::AdminOrToken)
+                matches!(access, Access::TrustedOrSecret | Access::UnrestrictedOrToken)
             }
         }
     }
@@ -66,14 +68,14 @@ impl Access {
         match self {
             Access::Public => "public",
             Access::Metrics => "metrics",
-            Access::Projects => "projects",
-            Access::ProjectsOrSecret => "projects-or-secret",
+            Access::Trusted => "projects",
+            Access::TrustedOrSecret => "projects-or-secret",
             Access::ProjectWithOwn(ProjectFeature::Images) => "owner-of-images",
             Access::ProjectWithOwn(ProjectFeature::Networks) => "owner-of-networks",
             Access::ProjectWithOwn(ProjectFeature::Profiles) => "owner-of-profiles",
             Access::ProjectWithOwn(ProjectFeature::Volumes) => "owner-of-volumes",
-            Access::Admin => "admin",
-            Access::AdminOrToken => "admin-or-token",
+            Access::Unrestricted => "admin",
+            Access::UnrestrictedOrToken => "admin-or-token",
         }
     }
 }
@@ -90,11 +92,11 @@ mod tests {
         for (access, permitted) in [
             (Access::Public, [true, true, true, true]),
             (Access::Metrics, [false, true, true, true]),
-            (Access::Projects, [false, false, true, true]),
-            (Access::ProjectsOrSecret, [true, true, true, true]),
+            (Access::Trusted, [false, false, true, true]),
+            (Access::TrustedOrSecret, [true, true, true, true]),
             (Access::ProjectWithOwn(ProjectFeature::Images), [false, false, true, true]),
-            (Access::Admin, [false, false, false, true]),
-            (Access::AdminOrToken, [true, true, false, true]),
+            (Access::Unrestricted, [false, false, false, true]),
+            (Access::UnrestrictedOrToken, [true, true, false, true]),
         ] {
             let found = callers.each_ref().map(|trust| access.permits(&Identity::with_trust(trust.clone()), false));
             assert_eq!(found, permitted, "{access:?}: untrusted, metrics, restricted, full");

@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_longest_idle_makes_way() {
+    async fn the_longest_idle_connection_is_evicted() {
         let slots = ConnectionSlots::new(2);
         let first = slots.acquire().await.unwrap();
         let second = slots.acquire().await.unwrap();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_busy_do_not() {
+    async fn busy_connections_are_not_evicted() {
         let slots = ConnectionSlots::new(1);
         let slot = slots.acquire().await.unwrap();
         let first_request = slot.mark_busy();

@@ -52,7 +52,12 @@ impl Consoles {
     ///
     /// # Errors
     /// Another session has the console and `force` was not given.
-    pub(crate) fn claim(&self, id: InstanceId, kind: Kind, force: bool) -> Result<CancellationToken, Error> {
+    pub(crate) fn reserve_for_session(
+        &self,
+        id: InstanceId,
+        kind: Kind,
+        force: bool,
+    ) -> Result<CancellationToken, Error> {
         let mut sessions = self.0.lock();
         if let Some(current_session) = sessions.get(&(id, kind)).filter(|s| !s.is_cancelled()) {
             if !force {

@@ -398,7 +398,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_orders() {
+    fn control_commands_are_parsed() {
         let resize = r#"{"command":"window-resize","args":{"width":"120","height":"40"}}"#;
         assert!(matches!(parse_command(resize), Some(ControlCommand::Resize(120, 40))));
         assert!(matches!(parse_command(r#"{"command":"signal","signal":15}"#), Some(ControlCommand::Signal(15))));

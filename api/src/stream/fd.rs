@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failed_read_is_not_the_end() {
+    async fn read_errors_other_than_eio_are_not_eof() {
         let (reader, writer) = io::pipe().unwrap();
         let reader = Fd::new(reader.into()).unwrap();
         let writer = Fd::new(writer.into()).unwrap();

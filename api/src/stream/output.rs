@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_ends_too() {
+    async fn output_ends_even_if_a_job_writes_without_pause() {
         let (output, mut job) = io::pipe().unwrap();
         let exited = CancellationToken::new();
         let mut output = Output::new(Arc::new(Fd::new(output.into()).unwrap()), exited.clone());

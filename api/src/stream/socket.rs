@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_end_is_known_here_before_the_client_hears_of_it() {
+    async fn output_complete_is_signalled_before_the_barrier_is_sent() {
         let (output, writer) = std::io::pipe().unwrap();
         std::io::Write::write_all(&mut &writer, b"all").unwrap();
         drop(writer);

@@ -1,10 +1,10 @@
 //! Fencing of lost members.
 
 use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, WarningCommand};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::Instance;
 use basalt_model::member::Health;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Command, NodeId, Timestamp, WarningId};
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ async fn copied(world: &World, name: &str, runs: bool) {
 async fn take_over(world: &World, name: &str) {
     let lost = find(world, name);
     let (_, epoch) = lost.placement.owner().unwrap();
-    let take_over = FailoverCommand::TakeOver { id: lost.id, epoch, to: KEEPER, round: Round::default() };
+    let take_over = FailoverCommand::TakeOver { id: lost.id, epoch, to: KEEPER, round: DecisionRound::default() };
     world.propose(Command::Failover(take_over)).await;
 }
 
@@ -147,7 +147,7 @@ async fn the_leader_says_why_nobody_takes_over() {
     let fencing = ask(&world, "state").await;
     let project = Some(find(&world, "web").project);
     let entity = "/1.0/instances/web".to_owned();
-    let cause = Cause { kind: Kind::Failover, project, entity, node: None };
+    let cause = WarningKey { kind: Kind::Failover, project, entity, node: None };
     let id = WarningId(uuid::Uuid::new_v4());
     let message = "node3: not enough memory".to_owned();
     let at = Timestamp(1);

@@ -7,7 +7,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::evacuation::Stage;
 use basalt_model::instance::LiveStage;
 use basalt_model::reason::{Cause, Problem};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{Command, NodeId, Timestamp};
 use basalt_port::{Downtime, LiveState};
 use http::Method;
@@ -310,7 +310,7 @@ async fn a_full_member_is_relieved() {
     assert_eq!(ended.metadata.unwrap()["moved"], 1);
     let moved = client.get("/1.0/instances/a").await.ok();
     assert_eq!((&moved["location"], &moved["status"]), (&json!("node2"), &json!("Running")));
-    assert_eq!(world.state().instances.get(&id).unwrap().placement_target, Target::Any);
+    assert_eq!(world.state().instances.get(&id).unwrap().placement_target, PlacementTarget::Any);
     assert_eq!(client.get(path).await.ok(), json!([]));
     world.shared.stale.store(true, Ordering::SeqCst);
     assert!(client.get(path).await.error(503).contains("no leader"), "nobody knows whether there is something to move");

@@ -138,7 +138,7 @@ async fn a_trial_says_whether_backups_are_good() {
     let verified: Vec<bool> = stored(client).await.iter().map(|one| one["verified_at"].is_string()).collect();
     assert_eq!(verified, [true, false, true]);
     let state = world.state();
-    assert_eq!(state.failed_trials(state.backup_targets.values().next().unwrap()).len(), 1);
+    assert_eq!(state.failed_trial_restores(state.backup_targets.values().next().unwrap()).len(), 1);
     eventually("there is a warning", async || {
         let warnings = client.get("/1.0/warnings?recursion=1").await.ok();
         warnings.as_array().unwrap().iter().any(|one| one["entity_url"] == NAS)

@@ -20,7 +20,7 @@ use basalt_model::port::RaftStatus;
 use basalt_model::reason::{Problem, Reason};
 use basalt_model::secrets::Secrets;
 use basalt_model::snapshot::{Snapshot, Stage};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::{
     Applied, Cluster, ClusterState, Command, Epoch, InstanceId, NetworkName, NodeId, PoolName, ProposeError, ReadError,
@@ -399,8 +399,8 @@ fn next(view: &StateView, instance: &Instance) -> Option<Command> {
         }
         Placement::Unplaced { refusal: None } => {
             let node = match &instance.placement_target {
-                Target::Member(name) => view.member_named(name)?.id,
-                Target::Any | Target::Group(_) => *view.members.keys().next()?,
+                PlacementTarget::Member(name) => view.member_named(name)?.id,
+                PlacementTarget::Any | PlacementTarget::Group(_) => *view.members.keys().next()?,
             };
             return Some(Command::Instance(InstanceCommand::Place { id, node, epoch: Epoch(1) }));
         }
@@ -488,10 +488,10 @@ fn on_the_way(view: &StateView, id: InstanceId, on_its_way: &Move) -> Option<Com
     }
     Some(Command::Instance(match on_its_way.to {
         None => match &on_its_way.plan.placement_target {
-            Target::Member(name) => {
+            PlacementTarget::Member(name) => {
                 InstanceCommand::AssignMove { id, target_epoch: landing, node: view.member_named(name)?.id }
             }
-            Target::Any | Target::Group(_) => {
+            PlacementTarget::Any | PlacementTarget::Group(_) => {
                 let node = *view.members.keys().find(|node| **node != on_its_way.from)?;
                 InstanceCommand::ChooseMember { id, epoch: landing, node, why: "it is the first".into() }
             }

@@ -114,7 +114,7 @@ pub struct StoredBackup {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "BackupRunPost"))]
 #[serde(default)]
-pub struct RunPost {
+pub struct StartBackupPost {
     /// Name of the instance or volume.
     pub name: String,
     /// Storage pool of the volume; empty for an instance.

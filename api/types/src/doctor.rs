@@ -26,14 +26,14 @@ pub struct Checkup {
     /// Names of the checks that found no problem on any member.
     pub passed: BTreeSet<String>,
     /// Measurements of the members that answered, by name.
-    pub hosts: BTreeMap<String, Examined>,
+    pub hosts: BTreeMap<String, HostMeasurements>,
 }
 
 /// What a member has measured.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ExaminedHost"))]
 #[serde(default)]
-pub struct Examined {
+pub struct HostMeasurements {
     /// The member's clock when it began its checks, in microseconds since 1970.
     pub began: u64,
     /// The member's clock when it had finished, in microseconds since 1970.
@@ -93,7 +93,7 @@ impl Finding {
 
 impl Checkup {
     /// Records that a check has run, and what it has found.
-    pub fn add(&mut self, check: &str, findings: impl IntoIterator<Item = Finding>) {
+    pub fn record_check(&mut self, check: &str, findings: impl IntoIterator<Item = Finding>) {
         self.passed.insert(check.to_owned());
         self.findings.extend(findings);
     }
@@ -164,10 +164,10 @@ mod tests {
     #[test]
     fn a_report_has_errors_first_and_sums_up_what_passed() {
         let mut checkup = Checkup::default();
-        checkup.add("limits", [Finding::new(WARNING, "limits", "low", "")]);
-        checkup.add("pools", [Finding::new(ERROR, "pools", "full", "free space").with_location("node1")]);
-        checkup.add("limits", []);
-        checkup.add("clocks", []);
+        checkup.record_check("limits", [Finding::new(WARNING, "limits", "low", "")]);
+        checkup.record_check("pools", [Finding::new(ERROR, "pools", "full", "free space").with_location("node1")]);
+        checkup.record_check("limits", []);
+        checkup.record_check("clocks", []);
         checkup.conclude();
         assert!(!checkup.healthy);
         let expected = "error [pools] (node1): full\n    free space\nwarning [limits]: low\n\nPassed: clocks\n\

@@ -33,7 +33,7 @@ pub(super) const VOLUME_PATH: &str = "/volume/";
 /// Top-level directories with the host's programs and libraries.
 const SYSTEM_DIRECTORIES: [&str; 7] = ["bin", "lib", "lib32", "lib64", "libx32", "sbin", "usr"];
 /// Time limit of one rsync process. A lost connection ends the process much earlier.
-const DEADLINE: Duration = Duration::from_secs(14 * 24 * 3600);
+const TIME_LIMIT: Duration = Duration::from_secs(14 * 24 * 3600);
 /// An omitted argument of mount(2).
 const NONE: Option<&str> = None;
 
@@ -79,7 +79,7 @@ impl Rsync {
         let invocation = Invocation::new(self.program.to_string_lossy())
             .args([COMMAND.to_owned(), self.root_directory.to_string_lossy().into_owned(), job])
             .directory("/")
-            .time_limit(DEADLINE);
+            .time_limit(TIME_LIMIT);
         self.runner.stream(invocation).await
     }
 }

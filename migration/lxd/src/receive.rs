@@ -29,8 +29,8 @@ use basalt_step::port_error::from_step_error;
 use basalt_step::user_error::redact_for_response;
 use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{Attached, Build, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::external::{Fill, IncomingVolumes};
-use basalt_transfer::{Connection, FetchOptions, Link, StreamFormat, Target, TemporarySnapshots, fetch};
+use basalt_transfer::external::{ContentSource, IncomingVolumes};
+use basalt_transfer::{Connection, DestinationVolume, FetchOptions, Link, StreamFormat, TemporarySnapshots, fetch};
 use basalt_types::backup_file::{Config, Index};
 use parking_lot::Mutex;
 use tokio::fs::File;
@@ -38,7 +38,7 @@ use tokio::io::DuplexStream;
 
 use crate::link::Sockets;
 use crate::protocol::begin::{StartedBuild, begin};
-use crate::protocol::header::{self, Form, Header, SessionOffer, Verdict};
+use crate::protocol::header::{self, CopyResult, Form, Header, SessionOffer};
 use crate::protocol::socket::{receive_stream, send_stream};
 use crate::protocol::{Socket, block};
 use crate::{NodeMigrations, Rsync, add_to_meter, connection_error, index, transfer_form};
@@ -157,16 +157,16 @@ impl IncomingCopy for Transfer {
     }
 
     async fn report_result(self: Box<Self>, failure: Option<String>) {
-        self.send_verdict(&failure.map_or(Verdict { success: true, why: None }, Verdict::failed)).await;
+        self.send_verdict(&failure.map_or(CopyResult { success: true, why: None }, CopyResult::failed)).await;
     }
 }
 
 impl Transfer {
     /// Reports the result to the other side, and gives it time to close the connection.
-    async fn send_verdict(&self, verdict: &Verdict) {
+    async fn send_verdict(&self, verdict: &CopyResult) {
         let control = &mut self.sockets.lock().await.control;
         if header::send(control, verdict).await.is_ok() {
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, header::receive_verdict(control)).await;
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, header::receive_copy_result(control)).await;
         }
         control.close().await;
     }
@@ -214,12 +214,12 @@ impl IncomingVolume for IncomingContent {
 }
 
 #[async_trait]
-impl Fill for IncomingContent {
+impl ContentSource for IncomingContent {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let result = self.receive(store, new_volume).await;
         if let Err(error) = &result {
             // Report the failure immediately, or the source may fail first, with a less specific error.
-            self.transfer.send_verdict(&Verdict::failed(redact_for_response(error.to_string()))).await;
+            self.transfer.send_verdict(&CopyResult::failed(redact_for_response(error.to_string()))).await;
         }
         result
     }
@@ -230,7 +230,7 @@ impl IncomingContent {
         let refresh = self.transfer.answer.refresh == Some(true);
         let temporary_snapshots = self.transfer.temporary_snapshots.clone();
         // The destination of the data in this member's pool.
-        let target = Target {
+        let target = DestinationVolume {
             store,
             error_context: DESTINATION_NAME,
             new_volume,
@@ -259,7 +259,7 @@ impl IncomingContent {
 
     /// Fetches the volume from another Basalt cluster, in a Basalt transfer session that is tunnelled through the data
     /// socket.
-    async fn receive_in_session(&self, target: Target<'_>, offer: &SessionOffer) -> Result<(), StepError> {
+    async fn receive_in_session(&self, target: DestinationVolume<'_>, offer: &SessionOffer) -> Result<(), StepError> {
         let offered_snapshots = self.transfer.offer.names.iter().zip(&offer.snapshots);
         let requested_snapshots = offered_snapshots.filter(|(name, _)| self.transfer.answer.names.contains(name));
         let source_snapshots = requested_snapshots
@@ -307,7 +307,7 @@ impl IncomingContent {
                 Ok(()) => return Ok(fetch_future.await.map(drop)?),
                 Err(error) => error.to_string(),
             },
-            verdict = header::receive_verdict(control) => match verdict {
+            verdict = header::receive_copy_result(control) => match verdict {
                 Ok(verdict) => verdict.and_then(|verdict| verdict.why).unwrap_or_else(|| "it has gone".into()),
                 Err(error) => error.to_string(),
             },

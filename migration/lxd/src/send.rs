@@ -27,7 +27,9 @@ use tokio::fs::File;
 use crate::confined::{Job, VOLUME_PATH};
 use crate::export::OfferedVolume;
 use crate::link::Sockets;
-use crate::protocol::header::{self, ConfigEntry, Features, Form, Header, IdMapRange, SessionOffer, Snapshot, Verdict};
+use crate::protocol::header::{
+    self, ConfigEntry, CopyResult, Features, Form, Header, IdMapRange, SessionOffer, Snapshot,
+};
 use crate::protocol::socket::{receive_stream, send_stream};
 use crate::protocol::{Socket, block, files};
 use crate::{NodeMigrations, add_to_meter, connection_error, index, omission, rsync_error_text, transfer_form};
@@ -54,7 +56,7 @@ pub(super) async fn send(
     let result = Source { migrations, payload, on_progress, record_omission }.send(&mut control, &mut files).await;
     if let Err(error) = &result {
         // The other side may have disconnected.
-        let _ = header::send(&mut control, &Verdict::failed(error.to_string())).await;
+        let _ = header::send(&mut control, &CopyResult::failed(error.to_string())).await;
     }
     control.close().await;
     result
@@ -301,9 +303,9 @@ async fn run_until_verdict(
     let verdict = tokio::select! {
         result = &mut work => {
             result?;
-            return check_verdict(answer, header::receive_verdict(control).await.map_err(connection_error)?);
+            return check_verdict(answer, header::receive_copy_result(control).await.map_err(connection_error)?);
         }
-        verdict = header::receive_verdict(control) => verdict.map_err(connection_error)?,
+        verdict = header::receive_copy_result(control) => verdict.map_err(connection_error)?,
     };
     check_verdict(answer, verdict)?;
     // Basalt confirms only after it has stored the volume, so there is no need to wait for the session's end.
@@ -316,9 +318,9 @@ async fn run_until_verdict(
 
 /// Converts a verdict to a result. On success, LXD sends no verdict and only closes the connection, so a missing
 /// verdict is accepted: a failed transfer still shows as an error of rsync. Basalt always sends a verdict.
-fn check_verdict(answer: &Header, verdict: Option<Verdict>) -> Result<(), PortError> {
+fn check_verdict(answer: &Header, verdict: Option<CopyResult>) -> Result<(), PortError> {
     match verdict {
-        Some(Verdict { success: false, why }) => {
+        Some(CopyResult { success: false, why }) => {
             Err(PortError::Invalid(format!("the other server could not receive it: {}", why.unwrap_or_default())))
         }
         None if answer.session.is_some() => Err(PortError::Unavailable("the target did not confirm the copy".into())),
@@ -401,7 +403,7 @@ mod tests {
     #[tokio::test]
     async fn a_confirmed_session_need_not_end() {
         let (mut control, mut target) = crate::protocol::socket::pair();
-        header::send(&mut target, &Verdict { success: true, why: None }).await.unwrap();
+        header::send(&mut target, &CopyResult { success: true, why: None }).await.unwrap();
         let answer = Header { session: Some(SessionOffer::default()), ..Header::default() };
         run_until_verdict(&mut control, &answer, std::future::pending()).await.unwrap();
     }
@@ -411,7 +413,9 @@ mod tests {
         let lxd = Header::default();
         let basalt = Header { session: Some(SessionOffer::default()), ..Header::default() };
         assert!(check_verdict(&lxd, None).is_ok() && check_verdict(&basalt, None).is_err());
-        assert!(check_verdict(&basalt, Some(Verdict { success: true, why: None })).is_ok());
-        assert!(check_verdict(&lxd, Some(Verdict::failed("disk full"))).unwrap_err().to_string().contains("disk full"));
+        assert!(check_verdict(&basalt, Some(CopyResult { success: true, why: None })).is_ok());
+        assert!(
+            check_verdict(&lxd, Some(CopyResult::failed("disk full"))).unwrap_err().to_string().contains("disk full")
+        );
     }
 }

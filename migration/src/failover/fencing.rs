@@ -21,7 +21,7 @@ use basalt_runtime::host_info;
 use basalt_step::{Pass, StepError};
 
 use crate::context::{Agent, Context};
-use crate::lease::guard::{LockedSharedVolumes, Presence};
+use crate::lease::guard::{GuardState, LockedSharedVolumes};
 use crate::lease::rules::Permission;
 use crate::state::GuardedGuests;
 
@@ -71,10 +71,10 @@ fn may_be_taken_over(view: &ClusterState, instance: &Instance) -> bool {
 /// a clean stop of the previous agent, so the guests then keep running for as long as it takes to get a lease.
 async fn lacks_guard(ctx: &Context, view: &ClusterState) -> bool {
     match ctx.lease_guard.process_state().await {
-        Presence::Alive => false,
-        Presence::Dead => true,
+        GuardState::Alive => false,
+        GuardState::Dead => true,
         // `Dismissed`: no lease guard was started, or an agent has stopped it on purpose.
-        Presence::Dismissed => {
+        GuardState::Dismissed => {
             view.instances_owned_by(ctx.local_member).any(|instance| may_be_taken_over(view, instance))
         }
     }
@@ -254,7 +254,7 @@ mod tests {
     use basalt_model::command::WarningCommand;
     use basalt_model::instance::Placement;
     use basalt_model::member::{Health, Role};
-    use basalt_model::warning::{Cause, Kind};
+    use basalt_model::warning::{Kind, WarningKey};
     use basalt_model::{Epoch, NodeId, Timestamp, WarningId, testing};
 
     use super::*;
@@ -297,7 +297,7 @@ mod tests {
         ));
         assert!(!needs_lease_after(&|state| {
             let entity = "/1.0/instances/web".to_owned();
-            let cause = Cause {
+            let cause = WarningKey {
                 kind: Kind::StandbyCopy,
                 project: Some(web.project.clone()),
                 entity,

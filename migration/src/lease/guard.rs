@@ -92,7 +92,7 @@ impl Guard {
     }
 
     /// Returns the state of the guard process that this agent or an earlier one started.
-    pub(crate) async fn process_state(&self) -> Presence {
+    pub(crate) async fn process_state(&self) -> GuardState {
         process_state(&self.settings.state_dir).await
     }
 
@@ -151,7 +151,7 @@ impl Guard {
 
 /// State of the guard process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
+pub enum GuardState {
     Alive,
     /// The guard has exited unexpectedly, and the cluster may still rely on it.
     Dead,
@@ -160,14 +160,14 @@ pub enum Presence {
 }
 
 /// Returns the state of the guard process that belongs to this state directory.
-pub async fn process_state(state_dir: &Path) -> Presence {
+pub async fn process_state(state_dir: &Path) -> GuardState {
     let record = state_dir.join(PROCESS_RECORD_FILE);
     let lookup = spawn_blocking("find the guard", move || match read_process_record(&record) {
-        Some(process) if process.is_alive() => Presence::Alive,
-        Some(_) => Presence::Dead,
-        None => Presence::Dismissed,
+        Some(process) if process.is_alive() => GuardState::Alive,
+        Some(_) => GuardState::Dead,
+        None => GuardState::Dismissed,
     });
-    lookup.await.unwrap_or(Presence::Dead)
+    lookup.await.unwrap_or(GuardState::Dead)
 }
 
 /// Kills the guard process. Used when no other member may take over this member's instances any more, so that there is

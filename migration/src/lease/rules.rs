@@ -244,18 +244,18 @@ pub enum Permission {
 
 /// The member's side. Times are host uptimes, which include the time during which the host was suspended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lease {
+pub struct MemberLease {
     expires_at: Option<Duration>,
     length: Duration,
     required_version: Version,
 }
 
-impl Lease {
+impl MemberLease {
     /// Applies a grant that the member requested at uptime `requested_at`.
     pub fn renew(&mut self, grant: Grant, requested_at: Duration) {
         let expires_at = requested_at + Duration::from_millis(grant.remaining_ms);
         let length = Duration::from_millis(grant.length_ms);
-        *self = Lease {
+        *self = MemberLease {
             expires_at: self.expires_at.max(Some(expires_at)),
             length,
             required_version: grant.required_version,
@@ -358,7 +358,7 @@ mod tests {
     fn guests_are_down_before_the_lease_ends() {
         let asked = SECOND * 100;
         let grant = Grant { remaining_ms: 9000, length_ms: 10_000, required_version: Version(3) };
-        let mut lease = Lease::default();
+        let mut lease = MemberLease::default();
         assert_eq!(lease.permission(asked), Permission::Unknown);
         lease.renew(grant, asked);
         let at = |ms: u64| lease.permission(asked + Duration::from_millis(ms));
@@ -374,7 +374,7 @@ mod tests {
         let (mut grants, now) = leader();
         grants.set_length(LENGTH * 4, now);
         let granted = grants.grant(NODE, 1, Duration::ZERO, now).unwrap();
-        let mut lease = Lease::default();
+        let mut lease = MemberLease::default();
         lease.renew(granted, SECOND);
         assert_eq!(lease.permission(SECOND * 2), Permission::Run(Version(7)), "a third of a short one is short, too");
     }

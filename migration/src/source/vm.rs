@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use crate::context::{Agent, Context, until_move_ends};
 use crate::precopy::Precopy;
 use crate::state::MigrationConnections;
-use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
+use crate::vm_transport::{Channels, ConnectionPurpose, OutgoingMigrationId, copied_writable_disks};
 
 /// Delay between attempts to reach the cluster.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,7 +46,9 @@ const RESUME_ATTEMPTS: usize = 5;
 
 /// Returns the multifd settings that the target has chosen, once it has opened the memory connection.
 fn chosen_channels(connections: &MigrationConnections) -> Option<Channels> {
-    connections.keys().find_map(|purpose| if let Line::Memory(channels) = purpose { Some(*channels) } else { None })
+    connections
+        .keys()
+        .find_map(|purpose| if let ConnectionPurpose::Memory(channels) = purpose { Some(*channels) } else { None })
 }
 
 /// Sorts the connections by their purpose. `copies_root` is false if the root disk stays in a shared pool. `volumes`
@@ -58,12 +60,13 @@ fn assemble_streams(
     volumes: Vec<String>,
 ) -> Option<MigrationStreams> {
     let channel_settings = chosen_channels(&connections)?;
-    let memory = connections.remove(&Line::Memory(channel_settings))?;
-    let disk = connections.remove(&Line::RootDisk);
-    let channels =
-        (0..channel_settings.count).map(|number| connections.remove(&Line::Channel(number))).collect::<Option<_>>()?;
+    let memory = connections.remove(&ConnectionPurpose::Memory(channel_settings))?;
+    let disk = connections.remove(&ConnectionPurpose::RootDisk);
+    let channels = (0..channel_settings.count)
+        .map(|number| connections.remove(&ConnectionPurpose::Channel(number)))
+        .collect::<Option<_>>()?;
     let take_volume_connection =
-        |(number, device): (usize, String)| Some((device, connections.remove(&Line::Volume(number))?));
+        |(number, device): (usize, String)| Some((device, connections.remove(&ConnectionPurpose::Volume(number))?));
     let volumes = volumes.into_iter().enumerate().map(take_volume_connection).collect::<Option<_>>()?;
     (disk.is_some() == copies_root).then_some(MigrationStreams {
         memory_stream: memory,
@@ -75,7 +78,11 @@ fn assemble_streams(
 }
 
 /// Finds a VM of this member that is being moved while it runs.
-fn outgoing_move(view: &StateView, ctx: &Context, migration_id: OutgoingId) -> Result<(Instance, Move), StepError> {
+fn outgoing_move(
+    view: &StateView,
+    ctx: &Context,
+    migration_id: OutgoingMigrationId,
+) -> Result<(Instance, Move), StepError> {
     let instance = view.instances.get(&migration_id.id);
     let current_move = instance.and_then(|instance| instance.placement.current_move());
     match instance.zip(current_move.filter(|current_move| {
@@ -94,7 +101,7 @@ fn driver<'a>(ctx: &'a Context, instance: &Instance) -> Result<&'a Arc<dyn Insta
 ///
 /// # Errors
 /// The VM cannot be live-migrated.
-pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String, StepError> {
+pub async fn describe(ctx: &Context, migration_id: OutgoingMigrationId) -> Result<String, StepError> {
     // This member's copy of the cluster state may not show the move yet.
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
@@ -109,7 +116,10 @@ pub async fn describe(ctx: &Context, migration_id: OutgoingId) -> Result<String,
 
 /// Returns the record of the virtual hardware that a VM keeps across restarts, for the target. `None` if the VM has no
 /// such record.
-pub async fn hardware_record(agent: &dyn Agent, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
+pub async fn hardware_record(
+    agent: &dyn Agent,
+    migration_id: OutgoingMigrationId,
+) -> Result<Option<String>, StepError> {
     let ctx = agent.migration_context();
     let view = ctx.cluster.linearizable().await.map_err(|e| StepError::NoQuorum(e.to_string()))?;
     let (instance, _) = outgoing_move(&view, ctx, migration_id)?;
@@ -120,7 +130,12 @@ pub async fn hardware_record(agent: &dyn Agent, migration_id: OutgoingId) -> Res
 }
 
 /// Accepts a connection from the target's QEMU. The VM is sent once all connections are established.
-pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, purpose: Line, stream: Box<dyn ByteStream>) {
+pub fn accept_connection(
+    agent: Arc<dyn Agent>,
+    migration_id: OutgoingMigrationId,
+    purpose: ConnectionPurpose,
+    stream: Box<dyn ByteStream>,
+) {
     let ctx = agent.migration_context();
     let streams = {
         let mut pending_migrations = ctx.outgoing_migrations.0.lock();
@@ -132,7 +147,7 @@ pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, purpos
         let copies_root =
             !outgoing.as_ref().is_ok_and(|(instance, current_move)| view.keeps_shared_root(instance, current_move));
         let volumes = outgoing
-            .map(|(instance, current_move)| written_volumes(&view, &instance, &current_move))
+            .map(|(instance, current_move)| copied_writable_disks(&view, &instance, &current_move))
             .unwrap_or_default();
         let connections = pending_migrations.entry(migration_id).or_default();
         connections.insert(purpose, stream);
@@ -151,7 +166,7 @@ pub fn accept_connection(agent: Arc<dyn Agent>, migration_id: OutgoingId, purpos
 }
 
 /// Sends the VM and records the outcome.
-async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingId, streams: MigrationStreams) {
+async fn run(agent: Arc<dyn Agent>, migration_id: OutgoingMigrationId, streams: MigrationStreams) {
     let ctx = agent.migration_context();
     // While this lock is held, the agent's task for the instance skips the VM. That task would otherwise report the
     // pause of the cutover as a change of the VM's state.
@@ -198,7 +213,7 @@ impl<E: Into<StepError>> From<E> for SendError {
 }
 
 /// Sends the VM. After an error, it may resume here.
-async fn send(ctx: &Context, migration_id: OutgoingId, streams: MigrationStreams) -> Result<(), SendError> {
+async fn send(ctx: &Context, migration_id: OutgoingMigrationId, streams: MigrationStreams) -> Result<(), SendError> {
     // Connections that arrive after the move has ended or advanced must not decide where the VM may run.
     let Ok((instance, current_move)) = outgoing_move(&ctx.cluster.view(), ctx, migration_id) else {
         return Err(SendError::MoveEnded);
@@ -288,7 +303,7 @@ fn budget_exceeded_error(disk_budget: Duration) -> StepError {
 
 /// Reports to the cluster that the VM was sent. From the first attempt on, the target may be allowed to run the VM.
 /// Until the outcome is known, the VM is paused on both members.
-async fn report_sent(ctx: &Context, migration_id: OutgoingId) -> Result<(), SendError> {
+async fn report_sent(ctx: &Context, migration_id: OutgoingMigrationId) -> Result<(), SendError> {
     loop {
         match ctx.cluster.propose(advance_command(migration_id, LiveStage::Sent)).await {
             Ok(_) => return Ok(()),
@@ -301,7 +316,7 @@ async fn report_sent(ctx: &Context, migration_id: OutgoingId) -> Result<(), Send
     }
 }
 
-fn advance_command(OutgoingId { id, target_epoch }: OutgoingId, stage: LiveStage) -> Command {
+fn advance_command(OutgoingMigrationId { id, target_epoch }: OutgoingMigrationId, stage: LiveStage) -> Command {
     Command::Instance(InstanceCommand::AdvanceMove { id, target_epoch, stage })
 }
 
@@ -329,7 +344,7 @@ async fn resume_here(ctx: &Context, id: InstanceId) {
 }
 
 /// Resumes a VM here if its migration was aborted.
-async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
+async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingMigrationId) {
     let view = loop {
         match ctx.cluster.linearizable().await {
             Ok(view) => break view,
@@ -349,8 +364,8 @@ async fn resume_if_aborted(ctx: &Context, migration_id: OutgoingId) {
 }
 
 /// Proposes to abort a move, and retries until the cluster has decided.
-pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str) {
-    let OutgoingId { id, target_epoch } = migration_id;
+pub(super) async fn abort(ctx: &Context, migration_id: OutgoingMigrationId, message: &str) {
+    let OutgoingMigrationId { id, target_epoch } = migration_id;
     loop {
         let reason = redact_for_record(&ctx.cluster.view(), id, ctx.local_member, message).into();
         let abort = InstanceCommand::AbortMove { id, target_epoch, reason };
@@ -365,7 +380,7 @@ pub(super) async fn abort(ctx: &Context, migration_id: OutgoingId, message: &str
 
 /// Ends the migrations that a killed agent has left in QEMU. Some of them have paused a VM that the cluster considers
 /// running. In others, QEMU is merely still connected to the target.
-pub async fn resume_all(ctx: &Context, view: &StateView) {
+pub async fn end_interrupted_migrations(ctx: &Context, view: &StateView) {
     let should_run_here = |instance: &&Instance| {
         instance.spec.kind == Kind::VirtualMachine
             && instance.placement.owner().is_some_and(|(owner, _)| owner == ctx.local_member)

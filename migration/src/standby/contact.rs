@@ -37,7 +37,7 @@ impl Contact {
         Contact { owner, outages: Mutex::default() }
     }
 
-    pub(super) fn is_lost(&self) -> bool {
+    pub(super) fn is_owner_unreachable(&self) -> bool {
         self.outages.lock().current_started_at.is_some()
     }
 
@@ -85,7 +85,7 @@ impl Contact {
     /// explain the failure.
     pub(super) async fn wait_out_outage(&self, ctx: &Context) -> bool {
         self.probe(ctx).await;
-        while self.is_lost() {
+        while self.is_owner_unreachable() {
             sleep(PROBE_INTERVAL).await;
             self.probe(ctx).await;
         }

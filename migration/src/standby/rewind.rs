@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use basalt_model::{InstanceId, SnapshotId, VolumeId};
 use basalt_pools::Pools;
 use basalt_pools::standby_copies::{DiskGeneration, Moment};
-use basalt_storage::{Error, Native, NativeBuild, NewVolume, Progress, Store};
+use basalt_storage::{Error, NativeBuild, NativeStreams, NewVolume, Progress, Store};
 use tokio::io::AsyncWrite;
 
 use crate::context::Context;
@@ -20,7 +20,7 @@ use crate::context::Context;
 /// Wraps the native streams of one instance's copy, to record the copy's age when it is rolled back.
 #[derive(Debug)]
 struct RewindRecorder {
-    native: Arc<dyn Native>,
+    native: Arc<dyn NativeStreams>,
     pools: Arc<Pools>,
     instance: InstanceId,
     /// For each snapshot of the instance: the generation of the disk that it belongs to, and when it was taken. Each
@@ -38,12 +38,12 @@ pub(super) fn with_rewind_recorder(ctx: &Context, instance: InstanceId, store: &
         Some((snapshot.id, (disk, now.at_earlier_time(snapshot.created_at))))
     });
     let snapshot_times = snapshot_times.collect();
-    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times }) as Arc<dyn Native>;
+    let wrap = |native| Arc::new(RewindRecorder { native, pools, instance, snapshot_times }) as Arc<dyn NativeStreams>;
     Store { native_streams: store.native_streams.clone().map(wrap), ..store.clone() }
 }
 
 #[async_trait]
-impl Native for RewindRecorder {
+impl NativeStreams for RewindRecorder {
     fn format(&self) -> &'static str {
         self.native.format()
     }
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[async_trait]
-    impl Native for Broken {
+    impl NativeStreams for Broken {
         fn format(&self) -> &'static str {
             "broken"
         }

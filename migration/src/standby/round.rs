@@ -53,7 +53,7 @@ pub(super) async fn run(ctx: &Context, id: InstanceId, contact: &Contact, is_fir
     record_result
         .map_err(|error| StepError::Host(format!("cannot record the copy in the state directory: {error}")))?;
     for update in &updates {
-        update.prune().await?;
+        update.remove_earlier_states().await?;
     }
     Ok(())
 }

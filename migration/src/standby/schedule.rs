@@ -108,7 +108,7 @@ impl CopySchedule {
 
     /// Returns the owner of the instance, if the running round is waiting because that member is unreachable.
     fn awaited_owner(&self) -> Option<NodeId> {
-        self.owner_contact.as_ref().filter(|contact| contact.is_lost()).map(|contact| contact.owner)
+        self.owner_contact.as_ref().filter(|contact| contact.is_owner_unreachable()).map(|contact| contact.owner)
     }
 
     fn is_due(&self, now: Instant, interval: Duration) -> bool {

@@ -16,7 +16,7 @@ use basalt_pools::standby_copies::{CopiedVolume, DiskGeneration, Moment};
 use basalt_step::StepError;
 use basalt_storage::{FoundVolume, NewVolume, Point, Selection, Store};
 use basalt_transfer::volume::Source;
-use basalt_transfer::volume::standby::RoundState;
+use basalt_transfer::volume::standby::RoundSnapshot;
 use uuid::Uuid;
 
 use super::fetch::{IncomingState, is_same_history};
@@ -65,7 +65,7 @@ impl<'a> Update<'a> {
             .standby_copies
             .last_copied(original.id)
             .filter(|previous_record| previous_record.disk_generation == original.disk_generation);
-        let round_snapshot = (is_atomic && original.content != Content::Iso).then(RoundState::new_snapshot_id);
+        let round_snapshot = (is_atomic && original.content != Content::Iso).then(RoundSnapshot::new_snapshot_id);
         // The original's snapshot history starts anew with each change of owner, rebuild and restore. A copy of another
         // history is normally replaced, but is continued in two cases. The first is a copy that holds the last complete
         // round, which a new copy would discard. This does not apply to ZFS, which can receive native streams again
@@ -109,7 +109,7 @@ impl<'a> Update<'a> {
             _lock,
         };
         if round_snapshot.is_some() {
-            update.drop_unfinished().await?;
+            update.remove_unfinished_states().await?;
         }
         Ok(update)
     }
@@ -120,7 +120,7 @@ impl<'a> Update<'a> {
     }
 
     /// Removes the states of rounds that were not completed, except for the newest, on which the next changes are based.
-    async fn drop_unfinished(&mut self) -> Result<(), StepError> {
+    async fn remove_unfinished_states(&mut self) -> Result<(), StepError> {
         let user_snapshots: BTreeSet<_> =
             original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id).collect();
         let newer_states = self.old_snapshots.iter().rev().take_while(|state| Some(**state) != self.previous_state());
@@ -135,14 +135,14 @@ impl<'a> Update<'a> {
 
     /// Returns the snapshot that the owner has to take before the transfers of the round begin. Its field
     /// `standby_snapshots` lists the snapshots that the copy already has.
-    pub(super) fn state_to_capture(&self) -> Option<RoundState> {
+    pub(super) fn state_to_capture(&self) -> Option<RoundSnapshot> {
         let state = self.next_record.consistent_snapshot?;
         let volume = self.original.id;
         if self.owner_copies_files {
             // Files are compared by their checksums, so the owner needs no earlier state.
-            return Some(RoundState { volume, new_snapshot: state, standby_snapshots: Vec::new() });
+            return Some(RoundSnapshot { volume, new_snapshot: state, standby_snapshots: Vec::new() });
         }
-        self.original.pool_kind.has_instant_clones().then(|| RoundState {
+        self.original.pool_kind.has_instant_clones().then(|| RoundSnapshot {
             volume,
             new_snapshot: state,
             standby_snapshots: self.old_snapshots.clone(),
@@ -234,7 +234,7 @@ impl<'a> Update<'a> {
     }
 
     /// Removes earlier states, once the round is complete.
-    pub(super) async fn prune(&self) -> Result<(), StepError> {
+    pub(super) async fn remove_earlier_states(&self) -> Result<(), StepError> {
         // A user snapshot that the copy still lacks may be older than the state of this round, and a file system can
         // receive that snapshot only on top of a state that is older still. So the previous state is kept, too.
         let lacks_any = original::recorded_snapshots(&self.ctx.cluster.view(), self.original.id)

@@ -18,7 +18,12 @@ impl ArrivedInstances {
     }
 
     /// Records that an instance has arrived, and returns whether all instances that move with it have arrived too.
-    pub(super) fn record_and_check_group(&self, view: &ClusterState, instance: &Instance, target_epoch: Epoch) -> bool {
+    pub(super) fn record_arrival_and_check_all_arrived(
+        &self,
+        view: &ClusterState,
+        instance: &Instance,
+        target_epoch: Epoch,
+    ) -> bool {
         let other_instances = &instance.pending.instances_moving_along;
         if other_instances.is_empty() {
             return true;

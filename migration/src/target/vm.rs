@@ -16,7 +16,7 @@ use basalt_model::{InstanceId, NodeId};
 use basalt_step::StepError;
 
 use crate::context::{Agent, Context};
-use crate::vm_transport::{Channels, Line, OutgoingId, written_volumes};
+use crate::vm_transport::{Channels, ConnectionPurpose, OutgoingMigrationId, copied_writable_disks};
 
 /// How often to check that the source member is still online.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,8 +30,8 @@ fn migratable(driver: Option<&Arc<dyn InstanceDriver>>) -> Result<&dyn Migratabl
     driver.ok_or_else(no_engine_error)?.migratable().ok_or_else(|| "its engine does not support live migration".into())
 }
 
-fn migration_id(instance: &Instance, current_move: &Move) -> OutgoingId {
-    OutgoingId { id: instance.id, target_epoch: current_move.target_epoch }
+fn migration_id(instance: &Instance, current_move: &Move) -> OutgoingMigrationId {
+    OutgoingMigrationId { id: instance.id, target_epoch: current_move.target_epoch }
 }
 
 /// How long the source may take to report which hardware a VM needs.
@@ -125,16 +125,16 @@ pub(super) async fn receive_vm(
     let compress = TRANSFER_COMPRESSION.of(&view.config);
     // QEMU compresses only with multifd, so compression needs at least one channel.
     let count = MIGRATION_CHANNELS.of(&view.config).max(compress.into());
-    let channels = if count > 0 && migratable_driver.has_channels(&description).await {
+    let channels = if count > 0 && migratable_driver.supports_memory_channels(&description).await {
         Channels { count, compress }
     } else {
         Channels::default()
     };
-    let memory = open_connection(Line::Memory(channels)).await.map_err(connect_error)?;
+    let memory = open_connection(ConnectionPurpose::Memory(channels)).await.map_err(connect_error)?;
     let disk = if view.keeps_shared_root(instance, current_move) {
         None
     } else {
-        Some(open_connection(Line::RootDisk).await.map_err(connect_error)?)
+        Some(open_connection(ConnectionPurpose::RootDisk).await.map_err(connect_error)?)
     };
     let mut streams = MigrationStreams {
         memory_stream: memory,
@@ -144,10 +144,12 @@ pub(super) async fn receive_vm(
         volume_streams: Vec::new(),
     };
     for number in 0..channels.count {
-        streams.memory_channels.push(open_connection(Line::Channel(number)).await.map_err(connect_error)?);
+        streams.memory_channels.push(open_connection(ConnectionPurpose::Channel(number)).await.map_err(connect_error)?);
     }
-    for (number, device) in written_volumes(view, instance, current_move).into_iter().enumerate() {
-        streams.volume_streams.push((device, open_connection(Line::Volume(number)).await.map_err(connect_error)?));
+    for (number, device) in copied_writable_disks(view, instance, current_move).into_iter().enumerate() {
+        streams
+            .volume_streams
+            .push((device, open_connection(ConnectionPurpose::Volume(number)).await.map_err(connect_error)?));
     }
     let result = tokio::select! {
         result = migratable_driver.receive(instance.id, streams) => result.map_err(StepError::from),

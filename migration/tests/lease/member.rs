@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use basalt_migration::lease::rules::{Grants, Lease};
+use basalt_migration::lease::rules::{Grants, MemberLease};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -26,7 +26,7 @@ pub(crate) struct Member {
     pub(crate) has_caught_up: bool,
     /// When it has asked for a lease.
     pub(crate) asked: Option<Duration>,
-    pub(crate) lease: Lease,
+    pub(crate) lease: MemberLease,
     /// As a leader: when a quorum has last confirmed it, its round, and when it has made the decision that it waits for.
     pub(crate) grants: Grants,
     pub(crate) confirmed: u64,
@@ -53,7 +53,7 @@ impl Member {
             leader: None,
             has_caught_up: false,
             asked: None,
-            lease: Lease::default(),
+            lease: MemberLease::default(),
             grants: Grants::new(zero),
             confirmed: 0,
             round: (0, 0),
@@ -85,7 +85,7 @@ impl Member {
     pub(crate) fn restart(&mut self, back: u64) {
         self.agent_back = back;
         self.has_caught_up = false;
-        (self.leader, self.asked, self.lease) = (None, None, Lease::default());
+        (self.leader, self.asked, self.lease) = (None, None, MemberLease::default());
         self.grants = Grants::new(self.instant(back));
         (self.round, self.has_begun, self.decides) = ((0, 0), false, None);
     }

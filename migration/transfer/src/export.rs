@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::error_chain;
 use basalt_storage::delta::{self, ReceiverContent, State};
-use basalt_storage::{Native, Point, Progress, Store};
+use basalt_storage::{NativeStreams, Point, Progress, Store};
 
 use crate::error::Error;
 use crate::limit::RateLimit;
@@ -49,7 +49,7 @@ pub struct VolumeExport {
     /// The pool that holds the volume.
     pub store: Store,
     /// Whether a snapshot is sent instead of the live volume.
-    pub snapshot_policy: Freeze,
+    pub snapshot_policy: SnapshotPolicy,
     /// Rate limit in bytes per second on the wire.
     pub rate_limit: Option<u64>,
     /// Whether the data is compressed for receivers that accept compression.
@@ -60,7 +60,7 @@ pub struct VolumeExport {
 
 /// Whether a snapshot of the current content is sent instead of the live volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Freeze {
+pub enum SnapshotPolicy {
     /// No snapshot, because it would cost as much as a copy.
     Never,
     /// A snapshot if possible. A full pool cannot take a snapshot, but its volumes must remain movable, because lack of
@@ -111,12 +111,12 @@ pub(crate) async fn send(
     compression.set(export.compress);
     // The snapshot that is sent in place of the current content. None is needed if the request is for a snapshot.
     let frozen_snapshot = match (request.content_snapshot, export.snapshot_policy) {
-        (Some(_), _) | (None, Freeze::Never) => None,
-        (None, Freeze::Taken(snapshot)) => Some(snapshot),
+        (Some(_), _) | (None, SnapshotPolicy::Never) => None,
+        (None, SnapshotPolicy::Taken(snapshot)) => Some(snapshot),
         (None, policy) => {
             match snapshot_present_state(&export.store, temporary_snapshots, request.source_volume, policy).await {
                 Ok(snapshot) => Some(snapshot),
-                Err(error) if policy == Freeze::Always => {
+                Err(error) if policy == SnapshotPolicy::Always => {
                     let message = format!("cannot take a snapshot: {}", error_chain(&error));
                     return Ok(output
                         .write_message(&Response::Refused(Refusal { why: message, is_temporary: false }))
@@ -131,7 +131,7 @@ pub(crate) async fn send(
             }
         }
     };
-    let keeps_snapshot = frozen_snapshot.map(Freeze::Keep) == Some(export.snapshot_policy);
+    let keeps_snapshot = frozen_snapshot.map(SnapshotPolicy::Keep) == Some(export.snapshot_policy);
     let source = Source { store: &export.store, request, compares_with_description, keeps_snapshot };
     let report_stall = async {
         window.until_stalled(STALL_LIMIT).await;
@@ -146,7 +146,7 @@ pub(crate) async fn send(
     };
     if let Some(frozen_snapshot) = frozen_snapshot
         && !keeps_snapshot
-        && export.snapshot_policy != Freeze::Taken(frozen_snapshot)
+        && export.snapshot_policy != SnapshotPolicy::Taken(frozen_snapshot)
     {
         temporary_snapshots.remove_snapshot(&export.store, request.source_volume, frozen_snapshot).await;
     }
@@ -171,12 +171,14 @@ async fn snapshot_present_state(
     store: &Store,
     temporary_snapshots: &TemporarySnapshots,
     volume: VolumeId,
-    policy: Freeze,
+    policy: SnapshotPolicy,
 ) -> Result<SnapshotId, Error> {
     let snapshot = match policy {
-        Freeze::Keep(snapshot) => temporary_snapshots.record(volume, snapshot).await.map(|()| snapshot)?,
-        Freeze::Taken(snapshot) => return Ok(snapshot),
-        Freeze::Never | Freeze::IfPossible | Freeze::Always => temporary_snapshots.record_new(volume).await?,
+        SnapshotPolicy::Keep(snapshot) => temporary_snapshots.record(volume, snapshot).await.map(|()| snapshot)?,
+        SnapshotPolicy::Taken(snapshot) => return Ok(snapshot),
+        SnapshotPolicy::Never | SnapshotPolicy::IfPossible | SnapshotPolicy::Always => {
+            temporary_snapshots.record_new(volume).await?
+        }
     };
     match store.snapshots.take(volume, snapshot).await {
         Ok(()) => Ok(snapshot),
@@ -219,7 +221,7 @@ impl Source<'_> {
     }
 
     /// Sends the states in the format of the pool's file system.
-    async fn send_native(&self, native: &dyn Native, plan: &Plan, output: &mut Output) -> Result<(), Error> {
+    async fn send_native(&self, native: &dyn NativeStreams, plan: &Plan, output: &mut Output) -> Result<(), Error> {
         let mut previous_snapshot = plan.base_snapshot.map(|(snapshot, _)| snapshot);
         // `point` is what is read here, `snapshot` is the id of the snapshot that the receiver makes of the state, and
         // `guid` identifies the state in all pools.

@@ -31,7 +31,7 @@ const ABANDONED_MESSAGE: &str =
 
 /// A source of content for one storage volume or root volume.
 #[async_trait]
-pub trait Fill: Send + Debug {
+pub trait ContentSource: Send + Debug {
     /// Creates volume `to` in this pool, or updates it if the request is a refresh. Must use
     /// [`build`](basalt_storage::Streams::build), so that nothing is visible before all content has arrived. The agent
     /// holds the volume's lock. When the volume is deleted, the future is dropped.
@@ -51,7 +51,7 @@ pub struct IncomingVolumes {
 
 #[derive(Debug)]
 struct Offer {
-    content: Box<dyn Fill>,
+    content: Box<dyn ContentSource>,
     /// Sends the result to the request. The channel is closed if the request was cancelled.
     result_sender: oneshot::Sender<Result<(), StepError>>,
 }
@@ -82,7 +82,7 @@ impl IncomingVolumes {
     ///
     /// # Errors
     /// The content could not be stored, or nothing waits for it any more.
-    pub async fn offer(&self, id: VolumeId, content: Box<dyn Fill>) -> Result<(), StepError> {
+    pub async fn offer(&self, id: VolumeId, content: Box<dyn ContentSource>) -> Result<(), StepError> {
         let (result_sender, result) = oneshot::channel();
         {
             let mut offers = self.offers.lock();
@@ -178,7 +178,7 @@ mod tests {
     struct TextFile(&'static str);
 
     #[async_trait]
-    impl Fill for TextFile {
+    impl ContentSource for TextFile {
         async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
             let BuildStart::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
             let (keep_content, size) = (false, None);
@@ -194,7 +194,7 @@ mod tests {
     struct BusySource;
 
     #[async_trait]
-    impl Fill for BusySource {
+    impl ContentSource for BusySource {
         async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
             Err(StepError::Busy("it is in use".into()))
         }
@@ -205,7 +205,7 @@ mod tests {
     struct StalledSource;
 
     #[async_trait]
-    impl Fill for StalledSource {
+    impl ContentSource for StalledSource {
         async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
             std::future::pending().await
         }

@@ -35,7 +35,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The volume to create or refresh.
 #[derive(Debug, Clone, Copy)]
-pub struct Target<'a> {
+pub struct DestinationVolume<'a> {
     /// The receiving pool.
     pub store: &'a Store,
     /// How error messages name the pool.
@@ -67,7 +67,7 @@ pub enum StreamFormat {
 /// those that need not be sent.
 pub async fn fetch(
     link: &dyn Link,
-    target: Target<'_>,
+    target: DestinationVolume<'_>,
     options: &FetchOptions,
     progress: &Progress,
 ) -> Result<Attached, Error> {
@@ -81,8 +81,8 @@ pub async fn fetch(
 }
 
 /// Returns the volume if it is already complete with the requested epoch.
-async fn open_if_complete(target: Target<'_>) -> Result<Option<Attached>, Error> {
-    let Target { store, new_volume: requested, .. } = target;
+async fn open_if_complete(target: DestinationVolume<'_>) -> Result<Option<Attached>, Error> {
+    let DestinationVolume { store, new_volume: requested, .. } = target;
     let id = requested.id;
     let existing_volume = store.volumes.find(id).await?.filter(|volume| volume.is_complete && !target.is_refresh);
     match existing_volume {

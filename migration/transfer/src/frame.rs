@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn frames_survive_the_way_or_are_refused() {
+    async fn frames_round_trip_and_damaged_frames_are_refused() {
         let hello = Hello {
             version: VERSION,
             session: Uuid::from_u128(7),

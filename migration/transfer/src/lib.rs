@@ -10,7 +10,7 @@
 //! A session carries one transfer, over one connection after another if connections fail.
 //!
 //! Only data that the receiver does not have is sent. A state is a snapshot or the current content of a volume. States
-//! are identified by their [`Guid`](basalt_storage::Guid), which every copy keeps: a refresh (the update of an existing
+//! are identified by their [`StateGuid`](basalt_storage::Guid), which every copy keeps: a refresh (the update of an existing
 //! copy) sends the changes since the newest state that both ends have, and each snapshot is sent as the changes since
 //! the previous snapshot. Without a common state, and in pools where a snapshot is a full copy, the receiver describes
 //! its files by checksums. Both ends cache the checksums of their volumes, and only read what has changed. Pools of the
@@ -56,8 +56,8 @@ pub mod volume;
 mod window;
 
 pub use error::Error;
-pub use export::{Freeze, VolumeExport, VolumeProvider};
-pub use fetch::{StreamFormat, Target, fetch};
+pub use export::{SnapshotPolicy, VolumeExport, VolumeProvider};
+pub use fetch::{DestinationVolume, StreamFormat, fetch};
 pub use link::{Connection, Link};
 pub use request::{FetchOptions, Refusal, Request};
 pub use scratch::TemporarySnapshots;

@@ -1,4 +1,4 @@
-//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume. A `Guid`
+//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume. A `StateGuid`
 //! identifies a state, and is the same in all copies of that state. The base is the state against which the first
 //! changes are computed. A native stream is one in the file system's own format, as `zfs send` writes it.
 //!
@@ -10,7 +10,7 @@
 //! ```
 
 use basalt_model::{Epoch, SnapshotId, VolumeId};
-use basalt_storage::{Guid, Selection};
+use basalt_storage::{Selection, StateGuid};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a volume on another member, and the states to fetch.
@@ -48,11 +48,11 @@ pub struct Request {
     pub snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// The states that the receiver already has, which can be the base of the transfer.
     #[serde(rename = "have")]
-    pub receiver_states: Vec<Guid>,
+    pub receiver_states: Vec<StateGuid>,
     /// If the received volume is to replace an existing copy, the states of that copy. If this transfer fails, later
     /// transfers continue from one of these states.
     #[serde(rename = "replaces")]
-    pub replaced_states: Vec<Guid>,
+    pub replaced_states: Vec<StateGuid>,
     /// Whether the receiver has existing content that it can describe by checksums.
     #[serde(rename = "describes")]
     pub can_describe_content: bool,
@@ -109,7 +109,7 @@ pub(crate) struct Offer {
 pub(crate) enum Base {
     Nothing,
     /// A state that both ends have.
-    Known(Guid),
+    Known(StateGuid),
     /// The content that the receiver describes next.
     Described,
 }
@@ -119,7 +119,7 @@ pub(crate) enum Base {
 pub(crate) struct StateHeader {
     /// The snapshot that the state becomes; `None` for the last state, unless it comes as a native stream.
     pub(crate) snapshot: Option<SnapshotId>,
-    pub(crate) guid: Guid,
+    pub(crate) guid: StateGuid,
     /// Size of the disk or ISO image in bytes.
     #[serde(rename = "disk")]
     pub(crate) disk_size: Option<u64>,

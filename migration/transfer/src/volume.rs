@@ -35,7 +35,7 @@ use basalt_runtime::{OnPanic, Supervisor};
 use basalt_step::StepError;
 use basalt_storage::{Attached, NewVolume, Progress, Selection, Store};
 
-use crate::{FetchOptions, Link, LocalLink, StreamFormat, Target};
+use crate::{DestinationVolume, FetchOptions, Link, LocalLink, StreamFormat};
 
 pub use estimate::StandbyCopy;
 pub use moment::TransferSnapshot;
@@ -161,7 +161,7 @@ pub async fn fetch(
     };
     let temporary_snapshots = ctx.volume_sender.temporary_snapshots();
     let error_context = format!("pool {pool}");
-    let target = Target {
+    let target = DestinationVolume {
         store,
         error_context: &error_context,
         new_volume,

@@ -13,9 +13,11 @@ use basalt_model::{Epoch, InstanceId, MemberName, PoolName, SnapshotId, VolumeId
 use basalt_runtime::HostRunner;
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{
-    Attached, Content, ErrorKind, Guid, NewVolume, Point, Progress, Selection, StorageHost, Store, open_pool,
+    Attached, Content, ErrorKind, NewVolume, Point, Progress, Selection, StateGuid, StorageHost, Store, open_pool,
 };
-use basalt_transfer::{Connection, Error, FetchOptions, Link, StreamFormat, Target, TemporarySnapshots, fetch};
+use basalt_transfer::{
+    Connection, DestinationVolume, Error, FetchOptions, Link, StreamFormat, TemporarySnapshots, fetch,
+};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 use uuid::Uuid;
@@ -52,7 +54,7 @@ impl Member {
     }
 
     async fn receive(&self, link: &dyn Link, order: &Order, progress: &Progress) -> Result<Attached, Error> {
-        let target = Target {
+        let target = DestinationVolume {
             store: &self.store,
             error_context: "pool far",
             new_volume: &order.to,
@@ -341,5 +343,5 @@ async fn refusals_name_the_reason() {
     assert!(matches!(&error, Error::Store(error) if error.kind() == ErrorKind::NoSpace), "{error:?}");
     assert!(full.store.volumes.find(to.id).await.unwrap().is_none());
     link.stop().await;
-    assert_eq!(near.store.snapshots.guids(source).await.unwrap(), Vec::<(SnapshotId, Guid)>::new());
+    assert_eq!(near.store.snapshots.guids(source).await.unwrap(), Vec::<(SnapshotId, StateGuid)>::new());
 }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use basalt_model::{Epoch, SnapshotId, VolumeId};
 use basalt_runtime::{Shutdown, Supervisor};
-use basalt_storage::{Content, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
+use basalt_storage::{Content, NewVolume, Origin, Point, Progress, Selection, StateGuid, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
-    VolumeExport, VolumeProvider, fetch,
+    DestinationVolume, Error, FetchOptions, LocalLink, Refusal, Request, Sessions, SnapshotPolicy, StreamFormat,
+    TemporarySnapshots, VolumeExport, VolumeProvider, fetch,
 };
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -22,7 +22,7 @@ use uuid::Uuid;
 struct Exporter {
     store: Store,
     /// What the last request was to replace.
-    replaced: Mutex<Vec<Guid>>,
+    replaced: Mutex<Vec<StateGuid>>,
 }
 
 #[async_trait]
@@ -31,7 +31,7 @@ impl VolumeProvider for Exporter {
         *self.replaced.lock() = request.replaced_states.clone();
         Ok(VolumeExport {
             store: self.store.clone(),
-            snapshot_policy: Freeze::Always,
+            snapshot_policy: SnapshotPolicy::Always,
             rate_limit: None,
             compress: false,
             lock: Box::new(()),
@@ -80,7 +80,7 @@ impl Bench {
             selection,
             rate_limit: None,
         };
-        let target = Target {
+        let target = DestinationVolume {
             store: &self.far,
             error_context: "pool far",
             new_volume: &to,

@@ -11,8 +11,8 @@ use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Attached, Content, NewVolume, Origin, Point, Progress, Selection, Store};
 use basalt_transfer::{
-    Error, FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
-    VolumeExport, VolumeProvider, fetch,
+    DestinationVolume, Error, FetchOptions, LocalLink, Refusal, Request, Sessions, SnapshotPolicy, StreamFormat,
+    TemporarySnapshots, VolumeExport, VolumeProvider, fetch,
 };
 use tokio::sync::{Mutex, Notify};
 use uuid::Uuid;
@@ -31,7 +31,7 @@ impl VolumeProvider for Exporter {
         let held = self.held.clone().lock_owned().await;
         Ok(VolumeExport {
             store: self.store.clone(),
-            snapshot_policy: Freeze::Always,
+            snapshot_policy: SnapshotPolicy::Always,
             rate_limit: None,
             compress: false,
             lock: Box::new(held),
@@ -75,7 +75,7 @@ impl Bench {
         let store = &self.far;
         let scratch = &self.scratch;
         let way = StreamFormat::Any;
-        let target = Target {
+        let target = DestinationVolume {
             store,
             error_context: "pool far",
             new_volume: to,

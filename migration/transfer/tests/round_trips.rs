@@ -26,8 +26,8 @@ use basalt_storage::{
     Content, NewVolume, Origin, Point, Progress, Selection, StorageHost, Store, TreeView, open_pool, remove_pool,
 };
 use basalt_transfer::{
-    FetchOptions, Freeze, LocalLink, Refusal, Request, Sessions, StreamFormat, Target, TemporarySnapshots,
-    VolumeExport, VolumeProvider, fetch,
+    DestinationVolume, FetchOptions, LocalLink, Refusal, Request, Sessions, SnapshotPolicy, StreamFormat,
+    TemporarySnapshots, VolumeExport, VolumeProvider, fetch,
 };
 use futures_util::FutureExt;
 use parking_lot::Mutex;
@@ -106,7 +106,7 @@ async fn run(kind: PoolKind) {
 
 /// Exports every volume of a pool.
 #[derive(Debug)]
-struct Exporter(Store, Freeze, Arc<tokio::sync::Mutex<()>>);
+struct Exporter(Store, SnapshotPolicy, Arc<tokio::sync::Mutex<()>>);
 
 #[async_trait]
 impl VolumeProvider for Exporter {
@@ -223,11 +223,11 @@ impl Case<'_> {
         let number = self.states.len() - 1;
         let target_epoch = (is_move && number + 1 == STATES).then_some(to.epoch);
         let freeze = match self.kind {
-            PoolKind::Dir => Freeze::Never,
+            PoolKind::Dir => SnapshotPolicy::Never,
             _ if is_move && target_epoch.is_none() && store.native_streams.is_some() => {
-                Freeze::Keep(SnapshotId(Uuid::new_v4()))
+                SnapshotPolicy::Keep(SnapshotId(Uuid::new_v4()))
             }
-            _ => Freeze::Always,
+            _ => SnapshotPolicy::Always,
         };
         let scratch = TemporarySnapshots::new(self.directory);
         let exporter = Arc::new(Exporter(self.near.clone(), freeze, Arc::default()));
@@ -236,7 +236,7 @@ impl Case<'_> {
         let selection = Selection { content_point: Point::Now, snapshots };
         let options =
             FetchOptions { source_volume: self.source, epoch: Epoch(1), target_epoch, selection, rate_limit: None };
-        let target = Target {
+        let target = DestinationVolume {
             store,
             error_context: what,
             new_volume: to,

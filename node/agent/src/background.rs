@@ -181,7 +181,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
             |agent| async move {
                 let version = agent.ctx.cluster.view().version;
                 // The host's networking is left unchanged while guests run that the cluster does not know.
-                if agent.ctx.networks.unknown_guests.require_none(&agent.ctx).await.is_ok() {
+                if agent.ctx.networks.unknown_guests.require_none_running(&agent.ctx).await.is_ok() {
                     agent.ctx.networks.confine_all(&agent.ctx, CheckScope::Changes).await;
                     agent.ctx.networks.update_existing_bridges(&agent.ctx).await;
                 }

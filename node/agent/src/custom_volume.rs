@@ -79,7 +79,7 @@ impl AppliedSizes {
 
 /// Whether `member` should have volume `id` in this pool: as its owner, as the target of a move, or as a standby copy.
 fn belongs_on_member(state: &ClusterState, member: NodeId, id: VolumeId, pool: &PoolName) -> bool {
-    state.is_volume_on_or_moving_to(member, id) || state.keeps_standby(member, id, pool)
+    state.is_volume_on_or_moving_to(member, id) || state.must_keep_standby_copy(member, id, pool)
 }
 
 impl Agent {
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_volume_may_lack_what_its_size_means() {
+    fn a_new_volume_with_reserved_space_needs_a_resize() {
         let sizes = AppliedSizes::default();
         let plain = testing::volume("default", "data");
         let reserved = CustomVolume { config: map(&[("zfs.reserve_space", "true")]), ..plain.clone() };

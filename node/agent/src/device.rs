@@ -14,7 +14,7 @@ use basalt_driver::{DeviceFile, Disk, Nic, Proxy};
 use basalt_model::StateView;
 use basalt_model::device::Device;
 use basalt_model::instance::{Ability, Instance};
-use basalt_model::restriction::check_vm_directories;
+use basalt_model::restriction::check_vms_may_mount_host_directories;
 use basalt_step::StepError;
 
 use crate::Context;
@@ -65,7 +65,7 @@ pub(super) async fn build(
             Device::Mount(mount) if !supports_mounts => match disk::mount_as_drive(&mount, is_instance_device) {
                 Some(drive) => Device::Drive(drive),
                 None if is_instance_device => {
-                    let permission = check_vm_directories(view, &instance.project);
+                    let permission = check_vms_may_mount_host_directories(view, &instance.project);
                     permission.map_err(|reason| StepError::Refused(format!("device {name}: {reason}")))?;
                     Device::Mount(mount)
                 }

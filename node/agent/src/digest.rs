@@ -126,7 +126,7 @@ mod tests {
     const ME: NodeId = NodeId(1);
 
     /// Whether an instance in this phase gets a pass after `edit`. With `edits_profile`, its profile is edited too.
-    fn is_woken(phase: Phase, edit: impl Fn(&mut Instance), edits_profile: bool) -> bool {
+    fn needs_pass_after(phase: Phase, edit: impl Fn(&mut Instance), edits_profile: bool) -> bool {
         let mut instance = testing::instance("c1");
         let mut profile = testing::profile("default");
         let epoch = Epoch(1);
@@ -165,18 +165,18 @@ mod tests {
     }
 
     #[test]
-    fn notes_on_a_stopped_instance_need_no_pass() {
-        assert!(!is_woken(Phase::Stopped, set("user.note"), false));
-        assert!(!is_woken(Phase::Stopped, |instance| instance.spec.description = "new".into(), false));
+    fn metadata_edits_of_a_stopped_instance_need_no_pass() {
+        assert!(!needs_pass_after(Phase::Stopped, set("user.note"), false));
+        assert!(!needs_pass_after(Phase::Stopped, |instance| instance.spec.description = "new".into(), false));
         let edits_profile = true;
-        assert!(is_woken(Phase::Stopped, set("user.note"), edits_profile));
+        assert!(needs_pass_after(Phase::Stopped, set("user.note"), edits_profile));
         for phase in [Phase::Running, Phase::Frozen, Phase::Failed] {
-            assert!(is_woken(phase, set("user.note"), false), "{phase:?}");
+            assert!(needs_pass_after(phase, set("user.note"), false), "{phase:?}");
         }
     }
 
     #[test]
-    fn any_other_change_beside_a_note_does() {
+    fn any_other_change_with_a_metadata_edit_needs_a_pass() {
         let others: [fn(&mut Instance); 7] = [
             |instance| set("limits.cpu")(instance),
             |instance| instance.spec.devices = testing::root_disk("default"),
@@ -191,8 +191,8 @@ mod tests {
                 set("user.note")(instance);
                 other(instance);
             };
-            assert!(is_woken(Phase::Stopped, both, false), "{number}");
+            assert!(needs_pass_after(Phase::Stopped, both, false), "{number}");
         }
-        assert!(is_woken(Phase::Stopped, |_| {}, false), "a change of its project only counts the generation");
+        assert!(needs_pass_after(Phase::Stopped, |_| {}, false), "a change of its project only counts the generation");
     }
 }

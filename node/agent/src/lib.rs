@@ -192,7 +192,7 @@ impl Agent {
         basalt_migration::pause::thaw_containers(&self.migration_context).await;
         let Some(mut view) = self.wait_for_latest_state().await else { return };
         basalt_migration::pause::resume_all(&self.migration_context).await;
-        vm::resume_all(&self.migration_context, &view).await;
+        vm::end_interrupted_migrations(&self.migration_context, &view).await;
         // Guests need open pools and existing networks to start. A guest on a shared pool waits for that pool itself.
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -298,7 +298,7 @@ impl Agent {
         if !unknown_guests.are_passes_suspended() {
             return Ok(());
         }
-        unknown_guests.require_none(&self.ctx).await.map_err(|error| error.to_string())
+        unknown_guests.require_none_running(&self.ctx).await.map_err(|error| error.to_string())
     }
 
     /// Returns why dnsmasq rejects the `raw.dnsmasq` of a network that is not saved yet; `None` if it accepts it.

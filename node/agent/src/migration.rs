@@ -103,7 +103,7 @@ impl basalt_migration::Agent for Agent {
             .ok_or("this member is not the migration target")?;
         if ctx.manages_host_network {
             // Refuse to change the networking while guests run here that are missing from the replicated state.
-            ctx.networks.unknown_guests.require_none(ctx).await?;
+            ctx.networks.unknown_guests.require_none_running(ctx).await?;
             ctx.networks.prepare_for_instance(ctx, view, instance).await?;
             ctx.networks.confine_instance(ctx, view, instance).await?;
             ctx.networks.apply_interface_rules(ctx, view, instance).await?;

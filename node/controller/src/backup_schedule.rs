@@ -22,7 +22,7 @@ use basalt_backup::leftovers::trial_cleanup_commands;
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::keys::{instance, project};
 use basalt_model::schedule::Schedule;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{
     BackupTargetName, Cluster, Command, ProjectName, ProposeError, Rejected, StateView, Timestamp, VolumeId,
     restriction,
@@ -32,7 +32,7 @@ use basalt_scheduler::calendar::{self, MINUTE_MICROS};
 use basalt_scheduler::snapshot_schedule::snapshot_id;
 use tokio::sync::watch;
 
-use crate::network::Findings;
+use crate::network::WarningMessages;
 use crate::{Controller, Wake};
 
 /// Time between two checks for a new minute.
@@ -61,8 +61,8 @@ pub struct BackupSchedule {
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     postponed: BTreeMap<SeriesKey, u64>,
     /// Publishes a warning message for each backup that has been postponed for too long. The messages are keyed by
-    /// [`Cause`], which identifies a warning by its kind and the object that it concerns.
-    overdue_warnings: watch::Sender<Findings>,
+    /// [`WarningKey`], which identifies a warning by its kind and the object that it concerns.
+    overdue_warnings: watch::Sender<WarningMessages>,
 }
 
 impl BackupSchedule {
@@ -80,7 +80,7 @@ impl BackupSchedule {
     }
 
     /// Returns the warnings about backups that have been postponed for too long.
-    pub fn subscribe_overdue(&self) -> watch::Receiver<Findings> {
+    pub fn subscribe_overdue(&self) -> watch::Receiver<WarningMessages> {
         self.overdue_warnings.subscribe()
     }
 
@@ -89,7 +89,7 @@ impl BackupSchedule {
     pub async fn request_due(&mut self, view: &StateView, first_minute: u64, current_minute: u64) {
         let postponed_backups = std::mem::take(&mut self.postponed);
         let first_minute_of = |key: &SeriesKey| postponed_backups.get(key).copied().unwrap_or(first_minute);
-        let mut overdue_warnings = Findings::new();
+        let mut overdue_warnings = WarningMessages::new();
         for (key, begin_command) in due_backups(view, first_minute_of, current_minute) {
             let why = match self.cluster.propose(Command::BackupTarget(begin_command)).await {
                 Ok(_) => continue,
@@ -149,7 +149,7 @@ impl Controller for BackupSchedule {
         let finished_minute = self.clock.now().0.saturating_sub(PERIOD.as_micros() as u64) / MINUTE_MICROS;
         self.last_handled_minute = self.last_handled_minute.max(finished_minute);
         self.postponed.clear();
-        self.overdue_warnings.send_replace(Findings::new());
+        self.overdue_warnings.send_replace(WarningMessages::new());
     }
 }
 
@@ -176,11 +176,11 @@ fn due_backups(
 }
 
 /// Returns the cause for a backup failure warning, if this backup was already due [`OVERDUE_MINUTES`] minutes ago.
-fn overdue_cause(view: &StateView, key: &SeriesKey, since_minute: u64, current_minute: u64) -> Option<Cause> {
+fn overdue_cause(view: &StateView, key: &SeriesKey, since_minute: u64, current_minute: u64) -> Option<WarningKey> {
     let volume = view.volume(key.0)?;
     let schedule = instance::BACKUPS_SCHEDULE.of(&volume.config());
     begin_command_if_due(view, key.clone(), schedule, &(since_minute..=current_minute.checked_sub(OVERDUE_MINUTES)?))?;
-    Some(Cause {
+    Some(WarningKey {
         kind: Kind::BackupFailure,
         project: Some(volume.project().clone()),
         entity: volume.path(),
@@ -193,7 +193,9 @@ fn overdue_cause(view: &StateView, key: &SeriesKey, since_minute: u64, current_m
 /// because setting `restricted=true` alone must not leave a project's data without them.
 pub(super) fn are_backups_blocked(view: &StateView, name: &ProjectName) -> bool {
     let key = &project::RESTRICTED_BACKUPS;
-    view.projects.get(name).is_some_and(|record| key.text(&record.config).is_some() && restriction::blocks(record, key))
+    view.projects
+        .get(name)
+        .is_some_and(|record| key.text(&record.config).is_some() && restriction::is_blocked_by_restriction(record, key))
 }
 
 /// Returns the request for a backup, if one is due.
@@ -230,7 +232,7 @@ fn begin_command_if_due(
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::backup_target::{BackupTarget, Run, Series};
+    use basalt_model::backup_target::{BackupAttempt, BackupTarget, Series};
     use basalt_model::command::{InstanceCommand, PoolCommand, VolumeCommand};
     use basalt_model::generation::Expect;
     use basalt_model::instance::{Instance, MovePlan, Phase, Placement, Report};
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_follow_their_target_or_themselves() {
+    fn a_volume_uses_its_own_schedule_or_that_of_its_backup_target() {
         const HOUR: u64 = 60;
         for (config, minute, wanted) in [
             (&[][..], 0, false),
@@ -310,8 +312,11 @@ mod tests {
         // The last attempt ended in minute 10, so a retry is due in minute 70.
         let mut is_due_with = |running_id: Option<u128>, last_failure: Option<&str>, minute: u64| {
             let id = |number| SnapshotId(uuid::Uuid::from_u128(number));
-            let last =
-                Some(Run { id: id(1), ended_at: Timestamp(10 * MINUTE_MICROS), failure: last_failure.map(Into::into) });
+            let last = Some(BackupAttempt {
+                id: id(1),
+                ended_at: Timestamp(10 * MINUTE_MICROS),
+                failure: last_failure.map(Into::into),
+            });
             let series = Series { running_backup_id: running_id.map(id), last_attempt: last, ..Series::new(volume) };
             state.backup_series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             is_due(&state, minute)
@@ -322,13 +327,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missed_is_made_up_for() {
+    fn a_missed_backup_is_made_later() {
         const DAY: u64 = 24 * 60;
         let (mut state, volume) = state(&[("backups.target", "nas")]);
         assert!(is_due_since(&state, 1, DAY + 500) && !is_due_since(&state, DAY + 1, DAY + 500));
         for (last, wanted) in [(DAY - 1, true), (DAY + 10, false)] {
-            let run =
-                Run { id: SnapshotId(uuid::Uuid::nil()), ended_at: Timestamp(last * MINUTE_MICROS), failure: None };
+            let run = BackupAttempt {
+                id: SnapshotId(uuid::Uuid::nil()),
+                ended_at: Timestamp(last * MINUTE_MICROS),
+                failure: None,
+            };
             let series = Series { last_attempt: Some(run), ..Series::new(volume) };
             state.backup_series.insert((volume, BackupTargetName::new("nas").unwrap()), series);
             assert_eq!(is_due_since(&state, 1, DAY + 500), wanted, "{last}");
@@ -350,7 +358,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_being_moved_is_backed_up_afterwards() {
+    async fn a_moving_instance_is_backed_up_after_the_move() {
         let config = testing::map(&[("path", "/srv/backups"), ("schedule", "@daily")]);
         let backup_target = BackupTarget { config, ..testing::backup_target("nas") };
         let mut instance = testing::instance("c1");
@@ -398,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lost_members_tried_is_deleted() {
+    fn verification_leftovers_of_lost_members_are_deleted() {
         // `volatile.verifies` marks a temporary volume, and holds the id of the member that runs the verification.
         let (state, volume) = state(&[("volatile.verifies", "3")]);
         let view = StateView::new(Version(1), Arc::new(state));

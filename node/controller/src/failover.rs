@@ -14,11 +14,11 @@
 //! decision was applied, the lost members get no lease until the next round has begun, because from then on the
 //! decisions of the previous round are refused.
 //!
-//! In this file, `Cause` is the key that identifies a warning by its kind and its object.
+//! In this file, `WarningKey` is the key that identifies a warning by its kind and its object.
 
 mod attempts;
 mod old_copies;
-// Warnings about stranded instances, which stay down on a lost member. `Stranded` maps each `Cause` to its message.
+// Warnings about stranded instances, which stay down on a lost member. `StrandedWarnings` maps each `WarningKey` to its message.
 mod stranded;
 mod takeovers;
 
@@ -29,10 +29,10 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use basalt_model::command::FailoverCommand;
 use basalt_model::decision::warning;
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::{Instance, Intent, Placement};
 use basalt_model::member::Health;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Cluster, Command, InstanceId, NodeId, ProposeError, StateView, Version, WarningId};
 use futures_util::future::join_all;
 
@@ -44,7 +44,7 @@ use basalt_runtime::clock::Clock;
 
 use crate::health::Heartbeats;
 use crate::{Controller, Wake};
-use stranded::{Stranded, failover_cause, keep_existing_message};
+use stranded::{StrandedWarnings, failover_cause, keep_message_if_only_numbers_differ};
 
 /// Interval between two checks of the leases.
 pub const PERIOD: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ pub struct Failover {
     pub standby_ages: Arc<dyn StandbyAges>,
     pub clock: Clock,
     /// The latest round that this leader has proposed.
-    pub round: Round,
+    pub round: DecisionRound,
     /// Whether `round` has been committed, so that decisions may be made in it.
     pub is_round_committed: bool,
     /// Recent failover attempts, which delay retries.
@@ -97,7 +97,7 @@ impl Controller for Failover {
         // Continue the numbering within a term: decisions of a round that this leader started earlier may still be in
         // flight.
         let number = if term == self.round.term { self.round.number } else { 0 };
-        self.round = Round { term, number };
+        self.round = DecisionRound { term, number };
         self.is_round_committed = false;
     }
 
@@ -164,7 +164,12 @@ impl Failover {
 
     /// Proposes failovers for the instances of `lost_members`, and warns about the instances that stay down.
     /// `stranded_warnings` has the warnings that are already known.
-    async fn take_over(&mut self, view: &StateView, lost_members: &BTreeSet<NodeId>, mut stranded_warnings: Stranded) {
+    async fn take_over(
+        &mut self,
+        view: &StateView,
+        lost_members: &BTreeSet<NodeId>,
+        mut stranded_warnings: StrandedWarnings,
+    ) {
         let has_lost_owner =
             |i: &&Instance| i.placement.owner().is_some_and(|(owner, _)| lost_members.contains(&owner));
         let instances: Vec<&Instance> =
@@ -176,15 +181,15 @@ impl Failover {
             return self.allow_leases(lost_members, Version::default());
         }
         let mut copies = self.find_copies(view, &instances).await;
-        let mut old_copy_warnings = Stranded::new();
+        let mut old_copy_warnings = StrandedWarnings::new();
         for instance in &instances {
             // Discard the copies that are too old. There is a warning if that removes the instance's last copy.
             let warning_message =
-                old_copies::remove(view, instance, self.silence_of_owner(view, instance), &mut copies);
+                old_copies::remove_outdated(view, instance, self.silence_of_owner(view, instance), &mut copies);
             old_copy_warnings
                 .extend(warning_message.map(|warning_message| (failover_cause(instance), warning_message)));
         }
-        self.attempts.drop_failing_copies(&mut copies, Instant::now());
+        self.attempts.keep_copies_with_fewest_failures(&mut copies, Instant::now());
         let (decisions, undecided_warnings) = self.decide(view, &instances, &copies);
         stranded_warnings.extend(undecided_warnings);
         stranded_warnings.extend(old_copy_warnings);
@@ -240,7 +245,7 @@ impl Failover {
     ) -> BTreeMap<InstanceId, Vec<(NodeId, u64)>> {
         let are_all_volumes_shared = lost_instances.iter().all(|instance| view.has_only_shared_volumes(instance));
         let mut copies = if are_all_volumes_shared { BTreeMap::new() } else { self.standby_ages.copies().await };
-        copies.extend(basalt_scheduler::shared_copies(view, lost_instances));
+        copies.extend(basalt_scheduler::successor_candidates_on_shared_storage(view, lost_instances));
         copies
     }
 
@@ -257,9 +262,9 @@ impl Failover {
         view: &'a StateView,
         lost_instances: &[&Instance],
         copies: &BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
-    ) -> (Vec<Decision<'a>>, Stranded) {
+    ) -> (Vec<Decision<'a>>, StrandedWarnings) {
         let mut decisions = Vec::new();
-        let mut stranded_warnings = Stranded::new();
+        let mut stranded_warnings = StrandedWarnings::new();
         if lost_instances.is_empty() {
             // Skip the scheduler, which would sum up the resources of all other instances.
             return (decisions, stranded_warnings);
@@ -292,10 +297,12 @@ impl Failover {
     }
 
     /// Raises and resolves failover warnings, so that the cluster has exactly those in `stranded_warnings`.
-    async fn update_warnings(&self, view: &StateView, mut stranded_warnings: Stranded) {
-        stranded_warnings.iter_mut().for_each(|(cause, message)| keep_existing_message(view, cause, message));
+    async fn update_warnings(&self, view: &StateView, mut stranded_warnings: StrandedWarnings) {
+        stranded_warnings
+            .iter_mut()
+            .for_each(|(cause, message)| keep_message_if_only_numbers_differ(view, cause, message));
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
-        let is_failover_cause = |cause: &Cause| cause.kind == Kind::Failover;
+        let is_failover_cause = |cause: &WarningKey| cause.kind == Kind::Failover;
         for command in
             warning::update_commands(view, &stranded_warnings, is_failover_cause, self.clock.now(), new_warning_id)
         {
@@ -342,7 +349,7 @@ mod tests {
             heartbeats: Arc::default(),
             standby_ages: Arc::new(NoCopies),
             clock: Clock::default(),
-            round: Round::default(),
+            round: DecisionRound::default(),
             is_round_committed: false,
             attempts: Attempts::default(),
             takeovers: Takeovers::new(EventHub::new(cluster.clone()), metrics),
@@ -355,6 +362,6 @@ mod tests {
             failover.run_pass(&cluster.view()).await;
             begun.push((cluster.view().failover.round, cluster.view().failover.max_lease_ms));
         }
-        assert_eq!(begun, [1, 2].map(|number| (Round { term: 7, number }, 20_000)));
+        assert_eq!(begun, [1, 2].map(|number| (DecisionRound { term: 7, number }, 20_000)));
     }
 }

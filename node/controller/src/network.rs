@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::decision::address;
-use basalt_model::warning::Cause;
+use basalt_model::warning::WarningKey;
 use basalt_model::{Cluster, Command, ProposeError, StateView};
 use tokio::sync::watch;
 
@@ -39,10 +39,10 @@ use crate::metrics::NetworkMetrics;
 use crate::{Controller, Wake};
 
 /// Time between two passes while nothing changes.
-const PERIOD: Duration = Duration::from_secs(10);
+const IDLE_PASS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Warning messages about current problems, by cause.
-pub type Findings = BTreeMap<Cause, String>;
+pub type WarningMessages = BTreeMap<WarningKey, String>;
 
 /// Reconciles logical networks.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub struct LogicalNetworks {
 struct Dependencies {
     connector: Connector,
     metrics: NetworkMetrics,
-    findings: watch::Sender<Findings>,
+    findings: watch::Sender<WarningMessages>,
     written_version: Arc<WrittenVersion>,
 }
 
@@ -70,7 +70,7 @@ impl LogicalNetworks {
         cluster: Arc<dyn Cluster>,
         connector: Connector,
         metrics: NetworkMetrics,
-        findings: watch::Sender<Findings>,
+        findings: watch::Sender<WarningMessages>,
         written_version: Arc<WrittenVersion>,
     ) -> Self {
         LogicalNetworks {
@@ -92,7 +92,7 @@ impl Controller for LogicalNetworks {
         }
         let minimum_delay = synchronizer.synchronize(&self.dependencies, &view, self.term).await;
         // The delay collects changes that are made close together into one pass, as each transaction costs northd time.
-        Wake::on_change(PERIOD).with_minimum_delay(minimum_delay).ignoring_up_to(view.version)
+        Wake::on_change(IDLE_PASS_INTERVAL).with_minimum_delay(minimum_delay).ignoring_up_to(view.version)
     }
 
     async fn wait_for_event(&self) {

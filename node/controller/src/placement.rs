@@ -74,7 +74,7 @@ pub(super) fn knows_which_members_are_up(heartbeats: &Heartbeats, view: &StateVi
 /// Returns at most one decision per waiting instance. While the instance is new, refusals for temporary reasons are held
 /// back, and so are choices that were made without knowing the free space.
 fn decisions(ledger: &mut Ledger, view: &StateView, heartbeats: &Heartbeats, now: Timestamp) -> Vec<Decision> {
-    let mut decisions = basalt_scheduler::next_placements_with(ledger, view, heartbeats, BATCH_SIZE);
+    let mut decisions = basalt_scheduler::next_placements_with_ledger(ledger, view, heartbeats, BATCH_SIZE);
     let is_in_grace_period =
         |id: &InstanceId| view.instances.get(id).is_some_and(|i| now < i.created_at.plus_secs(GRACE_PERIOD_SECS));
     decisions.retain(|decision| match decision {

@@ -10,7 +10,7 @@ use basalt_model::level::LEVEL_11;
 use basalt_model::restriction::remedy;
 use basalt_model::snapshot::Stage;
 use basalt_model::volume::Volume;
-use basalt_model::warning::{Cause, Kind, Status, Warning};
+use basalt_model::warning::{Kind, Status, Warning, WarningKey};
 use basalt_model::{NodeId, StateView, Timestamp};
 use basalt_scheduler::snapshot_name;
 use basalt_scheduler::snapshot_schedule::{allows_scheduled_snapshots, is_at_snapshot_limit, is_schedule_active};
@@ -24,11 +24,12 @@ struct ScheduledVolume<'a> {
     config: Config,
 }
 
-/// Returns the message of each warning, by its `Cause`: the kind of the problem and the affected object.
-pub(super) fn warnings_by_cause(view: &StateView, now: Timestamp) -> BTreeMap<Cause, String> {
+/// Returns the message of each warning, by its `WarningKey`: the kind of the problem and the affected object.
+pub(super) fn warnings_by_cause(view: &StateView, now: Timestamp) -> BTreeMap<WarningKey, String> {
     let mut problems = BTreeMap::new();
     let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
-    let open_warnings: BTreeMap<&Cause, &Warning> = open_warnings.map(|warning| (&warning.cause, warning)).collect();
+    let open_warnings: BTreeMap<&WarningKey, &Warning> =
+        open_warnings.map(|warning| (&warning.cause, warning)).collect();
     for scheduled_volume in view.ready_volumes().filter_map(as_scheduled_volume) {
         if let Some(why) = scheduled_volume.backup_obstacle(view) {
             let cause = scheduled_volume.cause(Kind::BackupFailure, "backups");
@@ -63,12 +64,12 @@ fn as_scheduled_volume(volume: Volume<'_>) -> Option<ScheduledVolume<'_>> {
 
 impl ScheduledVolume<'_> {
     /// Returns the cause of a warning about the volume's `collection`, which is "backups" or "snapshots".
-    fn cause(&self, kind: Kind, collection: &str) -> Cause {
+    fn cause(&self, kind: Kind, collection: &str) -> WarningKey {
         // Members may have volumes of the same name.
         let node = self.volume.instance().is_none().then_some(self.owner);
         let project = Some(self.volume.project().clone());
         let entity = format!("{}/{collection}", self.volume.path());
-        Cause { kind, project, entity, node }
+        WarningKey { kind, project, entity, node }
     }
 
     fn owner_offline_reason(&self, view: &StateView) -> Option<String> {
@@ -114,7 +115,7 @@ impl ScheduledVolume<'_> {
         }
 
         // Omit the error's text, which may contain the time: each changed message would be a write to the Raft log.
-        match (snapshot_name::name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
+        match (snapshot_name::next_name(self.volume, now), snapshot_name::expiry(self.volume, now)) {
             (Err(_), _) => Some("snapshots.pattern does not produce a valid name: change it".into()),
             (_, Err(_)) => Some("snapshots.expiry is not valid: change it".into()),
             // An offline member is no obstacle if no snapshot is due: by default, stopped instances get none.

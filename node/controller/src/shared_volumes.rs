@@ -40,7 +40,7 @@ fn hand_over_command(view: &ClusterState, volume: &CustomVolume) -> Option<Volum
         |node: NodeId| view.is_online(node) && view.members.get(&node).is_some_and(|m| m.duty == Duty::Active);
     // A volume that is still receiving its content stays with its owner, to which the content is being sent.
     let is_being_filled = volume.stage == Stage::Pending && view.is_online(volume.owner);
-    if is_active(volume.owner) || is_being_filled || view.user_pinning_shared_volume(volume).is_some() {
+    if is_active(volume.owner) || is_being_filled || view.instance_pinning_shared_volume(volume).is_some() {
         return None;
     }
     let candidates = view.members.keys().copied().filter(|node| is_active(*node) && pool.is_ready_on(*node));

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_busy_gets_its_snapshot_afterwards() {
+    async fn a_busy_volume_gets_its_snapshot_later() {
         let cluster = basalt_raft::testing::LocalCluster::initialised_with(testing::init());
         let config = testing::map(&[("snapshots.schedule", "@daily")]);
         let volume = CustomVolume { config, ..testing::volume("default", "mail") };

@@ -1,7 +1,7 @@
 //! Chooses the members that keep standby copies. Warns about instances that have too few copies, and about members
 //! whose instances would not fit into the memory of the other members.
 //!
-//! In this module, a `Cause` is the identity of a warning: its kind, and the object that it is about.
+//! In this module, a `WarningKey` is the identity of a warning: its kind, and the object that it is about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::decision::warning;
 use basalt_model::failover::NEEDS_THIRD_MEMBER;
 use basalt_model::instance::Instance;
-use basalt_model::member::voting::has_three_voters;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::member::voting::has_three_eligible_voters;
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Cluster, ClusterState, Command, InstanceId, NodeId, StateView, WarningId};
 use basalt_runtime::clock::Clock;
 
@@ -53,7 +53,7 @@ impl Controller for StandbyCopies {
 fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut problems = BTreeMap::new();
-    let recorded_messages: BTreeMap<&Cause, &str> =
+    let recorded_messages: BTreeMap<&WarningKey, &str> =
         view.warnings.values().map(|warning| (&warning.cause, &*warning.message)).collect();
     let mut instances_with_standby = BTreeSet::new();
     for plan in basalt_scheduler::plan_standbys(view, heartbeats, clock.now()) {
@@ -81,7 +81,7 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     for instance in view.instances.values().filter(expects_failover) {
         let data_problem =
             if instances_with_standby.contains(&instance.id) { None } else { view.takeover_blocker(instance) };
-        let find_voter_problem = || (!has_three_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
+        let find_voter_problem = || (!has_three_eligible_voters(view)).then(|| NEEDS_THIRD_MEMBER.to_owned());
         if let Some(why) = data_problem.or_else(find_voter_problem) {
             problems
                 .entry(standby_cause(instance))
@@ -90,8 +90,8 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     }
     problems.extend(memory_shortage_warnings(view));
     // This controller raises and resolves only the following warnings.
-    let is_standby_cause = |cause: &Cause| cause.kind == Kind::StandbyCopy && cause.node.is_none();
-    let is_managed_cause = |cause: &Cause| is_standby_cause(cause) || cause.kind == Kind::FailoverMemory;
+    let is_standby_cause = |cause: &WarningKey| cause.kind == Kind::StandbyCopy && cause.node.is_none();
+    let is_managed_cause = |cause: &WarningKey| is_standby_cause(cause) || cause.kind == Kind::FailoverMemory;
     let new_warning_id = || WarningId(uuid::Uuid::new_v4());
     commands.extend(
         warning::update_commands(view, &problems, is_managed_cause, clock.now(), new_warning_id)
@@ -101,14 +101,14 @@ fn commands(view: &StateView, heartbeats: &Heartbeats, clock: &Clock) -> Vec<Com
     commands
 }
 
-fn standby_cause(instance: &Instance) -> Cause {
+fn standby_cause(instance: &Instance) -> WarningKey {
     let kind = Kind::StandbyCopy;
     let project = Some(instance.project.clone());
-    Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
+    WarningKey { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
 /// Returns a warning for each member whose instances would not all fit on the other members if it were lost.
-fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<Cause, String> {
+fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<WarningKey, String> {
     let make_warning = |(node, instances): (NodeId, Vec<InstanceId>)| {
         let member_name = &view.members.get(&node)?.name;
         let kind = Kind::FailoverMemory;
@@ -121,7 +121,7 @@ fn memory_shortage_warnings(view: &ClusterState) -> BTreeMap<Cause, String> {
             "If member {member_name} were lost, the others would not have enough memory for {instances}: free memory \
              on them, lower limits.memory, or add a member"
         );
-        Some((Cause { kind, project: None, entity, node: None }, message))
+        Some((WarningKey { kind, project: None, entity, node: None }, message))
     };
     basalt_scheduler::memory_shortages(view).into_iter().filter_map(make_warning).collect()
 }

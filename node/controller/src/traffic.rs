@@ -14,7 +14,7 @@ use basalt_model::{Cluster, Command, StateView, Timestamp};
 use crate::{Controller, Wake};
 
 /// Interval between two checks of the traffic, while the limits stay the same.
-const PERIOD: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Shortest time between two passes.
 const MIN_PASS_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,11 +63,11 @@ impl Controller for TrafficLimits {
         let limits: Vec<_> = view.projects.values().filter_map(limit_of).collect();
         if limits.is_empty() {
             self.last_check = None;
-            return Wake::on_change(PERIOD).with_minimum_delay(MIN_PASS_INTERVAL);
+            return Wake::on_change(CHECK_INTERVAL).with_minimum_delay(MIN_PASS_INTERVAL);
         }
         let check_of_same_limits = self.last_check.as_ref().filter(|(_, checked_limits)| *checked_limits == limits);
         if let Some(time_to_next_check) =
-            check_of_same_limits.and_then(|(checked_at, _)| PERIOD.checked_sub(checked_at.elapsed()))
+            check_of_same_limits.and_then(|(checked_at, _)| CHECK_INTERVAL.checked_sub(checked_at.elapsed()))
         {
             return Wake::on_change(time_to_next_check).with_minimum_delay(MIN_PASS_INTERVAL);
         }

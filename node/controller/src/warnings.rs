@@ -1,4 +1,4 @@
-//! Keeps the recorded warnings in sync with the problems in the cluster. A warning is identified by its `Cause`. Each
+//! Keeps the recorded warnings in sync with the problems in the cluster. A warning is identified by its `WarningKey`. Each
 //! member raises the warnings about features that its own host lacks: see `node/src/announce.rs`.
 
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use basalt_model::decision::warning;
-use basalt_model::warning::Cause;
+use basalt_model::warning::WarningKey;
 use basalt_model::{Cluster, Command, StateView, WarningId};
 use basalt_runtime::clock::Clock;
 use tokio::sync::watch;
 
-use crate::network::Findings;
+use crate::network::WarningMessages;
 use crate::{Controller, Wake, schedule_warnings};
 
 /// Time between two passes: a problem that lasts less than this is not worth a record.
@@ -22,9 +22,9 @@ const PERIOD: Duration = Duration::from_secs(2);
 pub struct ClusterWarnings {
     pub cluster: Arc<dyn Cluster>,
     /// Problems found by the network controller.
-    pub network_findings: watch::Receiver<Findings>,
+    pub network_findings: watch::Receiver<WarningMessages>,
     /// Scheduled backups that are overdue.
-    pub overdue_backups: watch::Receiver<Findings>,
+    pub overdue_backups: watch::Receiver<WarningMessages>,
     pub clock: Clock,
 }
 
@@ -41,9 +41,10 @@ impl Controller for ClusterWarnings {
         }
         problems.extend(self.network_findings.borrow().clone());
         // A removed member cannot resolve its own warnings.
-        let is_of_removed_member = |cause: &Cause| cause.node.is_some_and(|node| !view.members.contains_key(&node));
+        let is_of_removed_member =
+            |cause: &WarningKey| cause.node.is_some_and(|node| !view.members.contains_key(&node));
         // This controller raises and resolves the warnings that no member and no other controller reports.
-        let is_managed_cause = |cause: &Cause| !cause.has_own_reporter() || is_of_removed_member(cause);
+        let is_managed_cause = |cause: &WarningKey| !cause.has_own_reporter() || is_of_removed_member(cause);
         for command in
             warning::update_commands(view, &problems, is_managed_cause, now, || WarningId(uuid::Uuid::new_v4()))
         {

@@ -179,7 +179,7 @@ impl InstanceDriver for FakeDriver {
                 State::Stopped => {
                     guest.mark_started(spec.start_number, boot, pid);
                     // `memory::take` deletes the guest's saved memory, and returns whether there was any.
-                    guest.has_resumed = memory::take(id, guest)?;
+                    guest.has_resumed = memory::delete_if_saved(id, guest)?;
                     Ok(())
                 }
             }
@@ -195,7 +195,7 @@ impl InstanceDriver for FakeDriver {
                     if let Some(guest) = slot {
                         if !mode.force {
                             // A clean stop resumes a paused guest, which invalidates its saved memory.
-                            memory::take(id, guest)?;
+                            memory::delete_if_saved(id, guest)?;
                         }
                         guest.mark_stopped();
                     }
@@ -219,7 +219,7 @@ impl InstanceDriver for FakeDriver {
     async fn resume(&self, id: InstanceId) -> Result<(), Error> {
         self.run_operation(id, Op::Resume, |slot| {
             set_run_state(slot, id, State::Running)?;
-            slot.as_ref().map_or(Ok(()), |guest| memory::take(id, guest).map(drop))
+            slot.as_ref().map_or(Ok(()), |guest| memory::delete_if_saved(id, guest).map(drop))
         })
         .await
     }

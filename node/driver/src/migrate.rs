@@ -55,7 +55,7 @@ impl Debug for MigrationStreams {
 #[async_trait]
 pub trait Migratable: Send + Sync {
     /// Whether this host can receive the described guest over [`MigrationStreams::memory_channels`].
-    async fn has_channels(&self, _description: &str) -> bool {
+    async fn supports_memory_channels(&self, _description: &str) -> bool {
         false
     }
 

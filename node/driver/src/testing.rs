@@ -35,9 +35,9 @@ where
     D: InstanceDriver + ?Sized,
     M: FnMut() -> GuestSpec,
 {
-    unknown_guest(driver, make_guest().id).await;
+    check_missing_guest(driver, make_guest().id).await;
     life_cycle(driver, make_guest()).await;
-    epochs(driver, make_guest()).await;
+    check_stale_epochs(driver, make_guest()).await;
     pausing(driver, make_guest()).await;
     destroy_running(driver, make_guest()).await;
     if let Some(access) = driver.access() {
@@ -123,7 +123,7 @@ pub async fn status<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) -> G
     driver.inspect(id).await.expect("inspect").expect("a prepared guest is found")
 }
 
-async fn unknown_guest<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) {
+async fn check_missing_guest<D: InstanceDriver + ?Sized>(driver: &D, id: InstanceId) {
     assert_eq!(driver.inspect(id).await.expect("inspect"), None);
     assert!(matches!(driver.pause(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
     assert!(matches!(driver.usage(id).await, Err(Error::NotFound { .. } | Error::NotRunning { .. })));
@@ -178,7 +178,7 @@ async fn life_cycle<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec
     assert_eq!(driver.inspect(id).await.expect("inspect"), None);
 }
 
-async fn epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
+async fn check_stale_epochs<D: InstanceDriver + ?Sized>(driver: &D, mut guest: GuestSpec) {
     guest.epoch = Epoch(guest.epoch.0 + 1);
     driver.prepare(&guest).await.expect("prepare");
     let mut stale_spec = guest.clone();

@@ -35,7 +35,7 @@ pub(crate) enum Support {
 
 impl Support {
     /// Returns which profiles this host can load, given that it has AppArmor and `apparmor_parser`.
-    pub(crate) fn with_parser() -> Self {
+    pub(crate) fn detect_given_parser() -> Self {
         if fs::exists(BASE_ABSTRACTION_PATH) { Support::WithSharedProfile } else { Support::GeneratedProfilesOnly }
     }
 

@@ -21,7 +21,7 @@ use crate::init::Init;
 use crate::proxy::Proxy;
 use crate::{device_file, links, lxcfs, reboot, seccomp};
 use ids::id_map_values;
-use mount::{disk_entry, file_entry, mount};
+use mount::{disk_entry, file_entry, format_mount_entry};
 use network::add_interface;
 
 /// Host facts that the config depends on.
@@ -120,7 +120,7 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostF
     let mut config = Config::default();
     let container = guest.container()?;
     config.add(Section::StartOnly, |config| {
-        check_confinement(guest, container, host)?;
+        check_host_security_features(guest, container, host)?;
         add_base_settings(config, guest, container, context)?;
         add_isolation(config, container, context, host)?;
         add_cgroups_and_kernel_limits(config, guest, context)
@@ -147,7 +147,7 @@ pub(crate) fn render(guest: &GuestSpec, context: &GuestContext<'_>, host: &HostF
 }
 
 /// Refuses a container whose configuration needs seccomp or AppArmor, if the host lacks that feature.
-fn check_confinement(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
+fn check_host_security_features(guest: &GuestSpec, container: &Container, host: &HostFacts) -> Result<(), Error> {
     let low_level = &container.low_level;
     let no_filter = Syscalls::Deny { includes_default_list: false, extra_rules: String::new() };
     let reason = if !host.has_seccomp && (low_level.syscalls != no_filter || low_level.denies_compat_syscalls) {
@@ -223,7 +223,8 @@ fn add_isolation(
     }
     for file in lxcfs_files {
         // The mount is optional, because lxcfs may exit before the guest starts.
-        config.set("lxc.mount.entry", &mount(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
+        config
+            .set("lxc.mount.entry", &format_mount_entry(&host.lxcfs_directory.join(&file), &file, "bind,optional"))?;
     }
     config.set("lxc.cap.drop", DROPPED_CAPABILITIES)?;
     if host.has_seccomp {
@@ -281,12 +282,16 @@ fn add_devices(
         config.add_device(&nic.device, |config| add_interface(config, n, nic, context));
     }
     for device in &host.default_device_paths {
-        let entry = mount(device, &device.to_string_lossy(), "bind,create=file,optional");
+        let entry = format_mount_entry(device, &device.to_string_lossy(), "bind,create=file,optional");
         config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     for mount_point in API_MOUNT_POINTS {
         // Optional: a missing API directory must not keep the container from starting.
-        let entry = mount(&context.runtime_directory.join(API_DIRECTORY), mount_point, "bind,ro,create=dir,optional");
+        let entry = format_mount_entry(
+            &context.runtime_directory.join(API_DIRECTORY),
+            mount_point,
+            "bind,ro,create=dir,optional",
+        );
         config.add(Section::StartOnly, |config| config.set("lxc.mount.entry", &entry));
     }
     let mut disks: Vec<_> = guest.disks.iter().collect();

@@ -55,7 +55,7 @@ impl GuestAccess for LxcDriver {
         let (io, stdio) =
             open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
         let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
-        process._program = sealed_copy;
+        process._sealed_copy = sealed_copy;
         let needs_guest_process = true;
         process.wait_until_started(needs_guest_process).await.map_err(step_error(id, "enter"))?;
         process.spawn_detacher().map_err(step_error(id, "watch"))?;
@@ -210,7 +210,7 @@ impl LxcDriver {
             guest_process: None,
             terminal,
             exit_code: code,
-            _program: None,
+            _sealed_copy: None,
             _detacher: None,
             _waiter: waiter,
         })
@@ -236,7 +236,7 @@ struct LxcProcess {
     terminal: Option<OwnedFd>,
     exit_code: watch::Receiver<Option<Result<i32, String>>>,
     /// The sealed copy of `lxc-attach`, kept open for `setsid` and `setarch`, which run it by its path.
-    _program: Option<Arc<SealedCopy>>,
+    _sealed_copy: Option<Arc<SealedCopy>>,
     /// Terminates LXC's program soon after the process in the guest exits.
     _detacher: Option<Task<()>>,
     /// Kills `child` and its process group when dropped.

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_guest_lacks_is_made_for_a_device() {
+    fn only_paths_missing_in_the_guest_are_recorded() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("root");
         let mount_points = CreatedMountPoints::in_directory(directory.path());

@@ -21,7 +21,7 @@ pub(crate) fn read_host_facts() -> io::Result<HostFacts> {
     let devices = ["/dev/fuse", "/dev/net/tun"].iter().map(PathBuf::from).filter(|path| fs::exists(path)).collect();
     let can_load_profiles =
         is_parameter_enabled("/sys/module/apparmor/parameters/enabled") && find_program("apparmor_parser").is_some();
-    let apparmor = if can_load_profiles { Support::with_parser() } else { Support::None };
+    let apparmor = if can_load_profiles { Support::detect_given_parser() } else { Support::None };
     let has_seccomp = fs::exists("/proc/sys/kernel/seccomp/actions_avail");
     Ok(HostFacts {
         cgroup_layout: Layout::read_from_host()?,

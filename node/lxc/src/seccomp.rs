@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the lines work")]
-    fn calls_of_other_architectures_need_another_host() {
+    fn denying_compat_calls_selects_the_32_bit_personality() {
         let state = tempfile::tempdir().unwrap();
         let directory = Directory::for_instance(state.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();

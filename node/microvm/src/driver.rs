@@ -33,7 +33,7 @@ use basalt_driver::{
 };
 use basalt_model::InstanceId;
 use basalt_model::instance::{Engine, StopMode};
-use basalt_model::microvm::REMEDY;
+use basalt_model::microvm::USE_QEMU_HINT;
 use basalt_runtime::{Invocation, fs};
 use basalt_vm::Options;
 use basalt_vm::process::{kill, process_from_pid_file, steal_time_ns};
@@ -107,7 +107,7 @@ impl MicroDriver {
             Ok((program, serde_json::from_slice(&output.stdout).map_err(|error| format!("{VMM_PROGRAM}: {error}"))?))
         };
         let result = self.probed_vmm.get_or_try_init(run_probe).await;
-        result.map_err(|reason| Error::Host(format!("this member cannot run microVMs: {reason}; {REMEDY}")))
+        result.map_err(|reason| Error::Host(format!("this member cannot run microVMs: {reason}; {USE_QEMU_HINT}")))
     }
 
     /// Kills the VM and removes its cgroups, even if its start was interrupted.

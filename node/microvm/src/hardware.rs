@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::{Error, GuestSpec, Medium};
 use basalt_model::Mac;
 use basalt_model::instance::DEFAULT_VM_MEMORY;
-use basalt_model::microvm::REMEDY;
+use basalt_model::microvm::USE_QEMU_HINT;
 use basalt_runtime::fs;
 use basalt_vm::agent::cd;
 use basalt_vm::disk::serial;
@@ -77,7 +77,7 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
     // A disk with qcow2 layers is a directory. A microVM can only use a raw disk.
     if fs::is_dir(&vm.root_disk_path) {
         return Err(Error::Unsupported(format!(
-            "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {REMEDY}"
+            "microVMs do not support a root disk with qcow2 layers: copy the instance, which gets a raw disk, or {USE_QEMU_HINT}"
         )));
     }
     let is_root_readonly = false;
@@ -86,7 +86,7 @@ fn build_disks(guest: &GuestSpec) -> Result<Vec<Disk>, Error> {
         // `path` is a mount point in the guest, which only a shared directory or file has.
         if extra_disk.path.is_some() || fs::is_dir(&extra_disk.source) {
             return Err(Error::Unsupported(format!(
-                "device {}: microVMs do not support shared directories: {REMEDY}",
+                "device {}: microVMs do not support shared directories: {USE_QEMU_HINT}",
                 extra_disk.device
             )));
         }
@@ -179,7 +179,7 @@ impl Hardware {
     }
 
     /// Whether a change to `desired_hardware` would take the disk or card `name` from the guest.
-    pub(crate) fn would_lose(&self, name: &str, desired_hardware: &Hardware) -> bool {
+    pub(crate) fn would_remove_device(&self, name: &str, desired_hardware: &Hardware) -> bool {
         let disk_path =
             |hardware: &Hardware| hardware.disks.iter().find(|disk| disk.name == name).map(|disk| disk.path.clone());
         let has_card = |hardware: &Hardware| hardware.network_cards.iter().any(|card| card.name == name);
@@ -273,16 +273,16 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_goes_on_with_what_it_had_and_only_a_copy_gets_another_address() {
+    fn a_guest_resumes_with_its_saved_hardware_and_only_a_copy_gets_a_new_mac() {
         let had = hardware(1, &[(ROOT_DISK_NAME, "/old"), ("b", "/old/b")], 2);
         let here = hardware(9, &[(ROOT_DISK_NAME, "/new"), ("a", "/a"), ("b", "/new/b")], 4);
         let wanted = |mac| Ok(hardware(1, &[(ROOT_DISK_NAME, "/new"), ("b", "/new/b")], mac));
         assert_eq!([here.adapt_to_saved(&had, false), here.adapt_to_saved(&had, true)], [wanted(2), wanted(4)]);
         assert_eq!(had.adapt_to_saved(&here, false), Err("it had the device a, which was removed or changed".into()));
         assert_eq!(had.changed_devices(&here), ["a", "b", "eth0"]);
-        assert_eq!(["a", "b", "eth0"].map(|name| had.would_lose(name, &here)), [false, true, false]);
+        assert_eq!(["a", "b", "eth0"].map(|name| had.would_remove_device(name, &here)), [false, true, false]);
         let bare = Hardware { network_cards: Vec::new(), ..hardware(1, &[(ROOT_DISK_NAME, "/old")], 2) };
-        assert!(had.would_lose("b", &bare) && had.would_lose("eth0", &bare));
+        assert!(had.would_remove_device("b", &bare) && had.would_remove_device("eth0", &bare));
         assert_eq!(had.changed_devices(&hardware(9, &[(ROOT_DISK_NAME, "/new"), ("b", "/old/b")], 2)), [""; 0]);
     }
 }

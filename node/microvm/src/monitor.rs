@@ -10,7 +10,7 @@ use basalt_driver::host::record::Directory;
 use basalt_driver::host::step_error;
 use basalt_model::InstanceId;
 use basalt_vm::launch::log_tail;
-use basalt_vmm::protocol::{Cause, Failure, MAX_LINE, Notice, Request, Status};
+use basalt_vmm::protocol::{Cause, Failure, MAX_MESSAGE_BYTES, Notice, Request, Status};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Interest};
@@ -38,7 +38,7 @@ pub(crate) struct ResponseStream(BufReader<UnixStream>);
 impl ResponseStream {
     async fn read_json_line<T: DeserializeOwned>(&mut self) -> io::Result<T> {
         let mut line = Vec::new();
-        match (&mut self.0).take(MAX_LINE as u64).read_until(b'\n', &mut line).await? {
+        match (&mut self.0).take(MAX_MESSAGE_BYTES as u64).read_until(b'\n', &mut line).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(serde_json::from_slice(&line)?),
         }

@@ -229,7 +229,7 @@ pub(crate) async fn stop(state: &StateDirectory, bridge: &IfName) -> Result<(), 
 }
 
 /// Current leases, from dnsmasq's lease file.
-pub(crate) fn read_leases(state: &StateDirectory) -> Result<Vec<lease::Lease>, Error> {
+pub(crate) fn read_leases(state: &StateDirectory) -> Result<Vec<lease::DhcpLease>, Error> {
     Ok(lease::parse(&state.read(LEASES_FILE)?.unwrap_or_default()))
 }
 

@@ -3,7 +3,7 @@
 
 pub(crate) mod acl;
 
-use basalt_model::network::span::PORT;
+use basalt_model::network::span::VXLAN_PORT;
 use basalt_runtime::CommandRunner;
 
 use crate::state::StateDirectory;
@@ -93,11 +93,11 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
         ("ipv6", spec.ipv6.is_some(), spec.ipv6_routing, spec.ipv6_firewall),
     ];
     let mut rules = Vec::new();
-    // A bridge with a `span` extends to other members through VXLAN tunnels, which use the UDP port `PORT` and trust
+    // A bridge with a `span` extends to other members through VXLAN tunnels, which use the UDP port `VXLAN_PORT` and trust
     // packets from the addresses of members. Source NAT gives the packets of guests such an address, so guests must not
     // reach that port. This rule needs no list of members, so it also holds while that list is outdated or missing.
     if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
-        rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {PORT} drop", spec.name));
+        rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {VXLAN_PORT} drop", spec.name));
     }
     for (family, has_address, has_routing, has_firewall) in families {
         let bridge = &spec.name;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use basalt_model::network::span::PORT;
+use basalt_model::network::span::VXLAN_PORT;
 use basalt_runtime::{CommandRunner, ExecError, Invocation, fs, spawn_blocking};
 use ipnet::IpNet;
 use serde_json::Value;
@@ -167,12 +167,12 @@ fn describe_blocked_tunnel(ruleset: &Ruleset, underlay: &Underlay) -> Option<Str
             source: Some((*peer).into()),
             destination: Some(underlay.local_address.into()),
             protocol: "udp",
-            port: PORT,
+            port: VXLAN_PORT,
             is_reply: false,
         };
         let table = ruleset.dropping_tables(&packet).next()?;
         Some(format!(
-            "the firewall table {table:?} drops VXLAN packets from {peer}: open UDP port {PORT} to all members"
+            "the firewall table {table:?} drops VXLAN packets from {peer}: open UDP port {VXLAN_PORT} to all members"
         ))
     })
 }

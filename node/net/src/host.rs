@@ -39,8 +39,8 @@ use tracing::info;
 use crate::netlink::{self, LinkChange};
 use crate::state::{self, StateDirectory};
 use crate::{
-    BridgeSpec, DnsName, Error, HwAddr, IfName, Lease, Link, PortRules, Scope, Translation, dnsmasq, firewall, foreign,
-    ports, proxy_nat, sysctl,
+    BridgeSpec, DhcpLease, DnsName, Error, HwAddr, IfName, Link, PortRules, Scope, Translation, dnsmasq, firewall,
+    foreign, ports, proxy_nat, sysctl,
 };
 
 pub use confiner::{Confiner, UnsavedTables};
@@ -175,7 +175,7 @@ impl Host {
         firewall::remove(&*self.runner, &state, name).await?;
         // The empty lists mean that no external interface and no tunnel is kept.
         external::release(&state, link.as_ref(), &[]).await?;
-        tunnels::release(&state, &[]).await?;
+        tunnels::delete_all_except(&state, &[]).await?;
         if let Some(link) = link {
             info!(bridge = %name, "removing");
             netlink::delete(link.index).await.map_err(netlink_error(name, "delete it"))?;
@@ -285,7 +285,7 @@ impl Host {
     }
 
     /// DHCP leases of a bridge, including expired ones.
-    pub async fn leases(&self, bridge: &IfName) -> Result<Vec<Lease>, Error> {
+    pub async fn leases(&self, bridge: &IfName) -> Result<Vec<DhcpLease>, Error> {
         dnsmasq::read_leases(&StateDirectory::new(&self.state_dir, bridge))
     }
 

@@ -60,7 +60,7 @@ mod table_changes;
 mod unbridged;
 
 // A DHCP lease.
-pub use dnsmasq::lease::Lease;
+pub use dnsmasq::lease::DhcpLease;
 // IPv4 addresses that are reserved for the guests of restricted projects.
 pub use dnsmasq::reserved::{AddressPool, Reservations};
 // The name servers for the guests of restricted projects.
@@ -73,7 +73,7 @@ pub use error::Error;
 pub use host::{Assignment, Blockage, Confiner, Hairpin, Host, Relay, UnsavedTables};
 pub use name::{DnsName, HwAddr, IfName, InvalidName};
 pub use netlink::{Address, Counters, Link, Scope};
-pub use netns::netns_addresses;
+pub use netns::links_in_netns;
 pub use new_addresses::NewAddresses;
 pub use ports::{PortRules, SourceFilter};
 pub use proxy_nat::Translation;

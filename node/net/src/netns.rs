@@ -12,7 +12,7 @@ use crate::{Error, Link, netlink};
 
 /// The interfaces in the network namespace of process `pid` (for a container, its init), with addresses and counters.
 /// The caller makes sure that the pid still belongs to that process.
-pub async fn netns_addresses(pid: u32) -> Result<Vec<Link>, Error> {
+pub async fn links_in_netns(pid: u32) -> Result<Vec<Link>, Error> {
     let to_error = |step, source| Error::Namespace { pid, step, source };
     let (sender, reply) = oneshot::channel();
     thread::Builder::new()

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_static_lease_that_does_not_fit_spoils_nothing() {
+    fn an_invalid_static_lease_does_not_invalidate_the_spec() {
         let mut spec = spec();
         let lease = |mac, ipv4: &str, ipv6: &str| StaticLease {
             mac: HwAddr(mac),

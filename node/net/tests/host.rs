@@ -20,7 +20,7 @@ mod ports;
 
 use std::{fs, os::unix::fs::PermissionsExt, sync::Arc, time::Duration};
 
-use basalt_net::{BridgeSpec, DnsName, Error, Host, HwAddr, IfName, StaticLease, netns_addresses};
+use basalt_net::{BridgeSpec, DnsName, Error, Host, HwAddr, IfName, StaticLease, links_in_netns};
 use basalt_runtime::HostRunner;
 use bed::{FailingRunner, Guest, TestBed, in_namespace, out};
 
@@ -103,7 +103,7 @@ fn serves_a_guest_and_cleans_up() {
         assert_eq!(leases[0].hostname.as_deref(), Some("web"));
         assert!(guest.resolve("web.lab", "10.83.7.1").contains(&address));
         assert!(guest.resolve("_gateway.lab", "10.83.7.1").contains("10.83.7.1"));
-        let inside = netns_addresses(guest.pid()).await.unwrap();
+        let inside = links_in_netns(guest.pid()).await.unwrap();
         let eth0 = inside.iter().find(|link| link.name == "eth0").unwrap();
         assert!(eth0.addresses.iter().any(|a| a.ip.to_string() == address), "{eth0:?}");
         assert!(eth0.counters.rx_bytes > 0 && eth0.mac == Some(MAC), "{eth0:?}");
@@ -290,7 +290,7 @@ fn advertises_ipv6() {
         guest.run("ip link set eth0 up");
         let deadline = std::time::Instant::now() + Duration::from_secs(20);
         loop {
-            let inside = netns_addresses(guest.pid()).await.unwrap();
+            let inside = links_in_netns(guest.pid()).await.unwrap();
             let got = inside
                 .iter()
                 .flat_map(|link| &link.addresses)
@@ -325,7 +325,7 @@ fn errors_name_a_read_only_sysctl() {
 #[test]
 fn a_missing_process_is_an_error() {
     in_namespace(async || {
-        let error = netns_addresses(u32::MAX).await.unwrap_err();
+        let error = links_in_netns(u32::MAX).await.unwrap_err();
         assert!(matches!(error, Error::Namespace { .. }), "{error:?}");
     });
 }
@@ -348,7 +348,7 @@ fn futures_are_send() {
     drop(assert_send(host.ensure_port_rules(&[])));
     drop(assert_send(host.list_bridges()));
     drop(assert_send(host.leases(&name)));
-    drop(assert_send(netns_addresses(1)));
+    drop(assert_send(links_in_netns(1)));
 }
 
 #[test]

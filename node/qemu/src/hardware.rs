@@ -67,7 +67,7 @@ pub(crate) use recorded::{HardwareRecord, NEWEST_MACHINE_TYPE};
 /// The PCIe port of the vsock helper's device, which is plugged in again each time the guest reboots.
 pub(crate) const VSOCK_PORT: &str = "port-vsock";
 /// Name of the socket on which the guest's screen is served, in its runtime directory.
-pub(crate) const SCREEN_SOCKET: &str = "screen.sock";
+pub(crate) const SPICE_SOCKET: &str = "screen.sock";
 /// The first version in which `-run-with user=` replaces `-runas`.
 const MIN_VERSION_FOR_RUN_WITH: Version = Version(9, 1, 0);
 
@@ -289,7 +289,7 @@ fn add_sockets(arguments: &mut Arguments, settings: &LaunchSettings<'_>) {
         // The SPICE server adds no hardware that the guest can see. Video streaming is off because the encoders would
         // start other programs, and the sandbox kills QEMU if it does that.
         let options = "disable-ticketing=on,streaming-video=off";
-        arguments.option("-spice", format!("unix=on,addr={},{options}", escaped_path(SCREEN_SOCKET)));
+        arguments.option("-spice", format!("unix=on,addr={},{options}", escaped_path(SPICE_SOCKET)));
     }
     if settings.screen_protocols.vnc {
         arguments.option("-vnc", format!("unix:{}", escaped_path(VNC_SOCKET)));

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_once_it_is_complete() {
+    fn a_file_is_visible_only_after_its_commit() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         let memory = vec![7; 3 << 20];
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_to_files_of_the_host() {
+    fn symbolic_links_to_host_files_are_not_followed() {
         let directory = tempfile::tempdir().unwrap();
         let (directory, secret) = (directory.path().join("state"), directory.path().join("secret"));
         std::fs::create_dir(&directory).unwrap();

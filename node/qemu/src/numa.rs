@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_unknown_size_is_not_an_empty_one() {
+    fn an_unreadable_memory_size_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("node0")).unwrap();
         let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();

@@ -87,7 +87,7 @@ impl QmpError {
     }
 
     /// Whether nobody listens on the socket that QEMU was to connect to.
-    pub(crate) fn is_socket_unserved(&self) -> bool {
+    pub(crate) fn is_socket_without_listener(&self) -> bool {
         self.refusal_matches(|text| text.contains("Failed to connect"))
     }
 
@@ -164,7 +164,7 @@ impl Qmp {
 
     /// Adds a block node for `file`. `build_node` returns the node's arguments, given the name under which QEMU can
     /// open the file.
-    pub(crate) async fn add_disk(
+    pub(crate) async fn add_block_node(
         &mut self,
         file: &File,
         build_node: impl FnOnce(&str) -> Value + Send,
@@ -341,9 +341,9 @@ mod tests {
         let refused = |text: &str| QmpError::Refused { command: ChardevAdd::NAME, text: text.to_owned() };
         assert!(
             refused("Failed to add chardev 'vsock': Failed to connect to '/x': Connection refused")
-                .is_socket_unserved()
+                .is_socket_without_listener()
         );
-        assert!(!refused("Chardev with id 'vsock' already exists").is_socket_unserved());
+        assert!(!refused("Chardev with id 'vsock' already exists").is_socket_without_listener());
     }
 
     #[tokio::test]

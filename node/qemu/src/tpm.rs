@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_of_the_distribution_is_not_entered() {
+    fn swtpm_runs_unconfined_if_the_host_has_an_apparmor_profile_for_it() {
         let before_program = |profiles: &str| {
             let all = swtpm_command(Path::new("/usr/bin/swtpm"), Path::new("/s"), Path::new("/c"), 7, profiles);
             all[all.iter().position(|word| word == "/usr/bin/swtpm").unwrap() - 1].clone()
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_program_has_no_rights_of_its_own() {
+    async fn swtpm_runs_without_privileges() {
         const USER: u32 = 0x7000_0077;
         require!(not_root().or_else(|| find_swtpm().err()));
         let directory = tempfile::tempdir().unwrap();

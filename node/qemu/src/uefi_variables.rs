@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use basalt_model::instance::is_uefi_variables;
+use basalt_model::instance::is_uefi_variables_file;
 
 /// Offset of the field that holds the length of the firmware volume header.
 const HEADER_LENGTH_OFFSET: usize = 0x30;
@@ -35,7 +35,7 @@ pub(crate) fn inherit_from_other_build(
     let mut files = Vec::new();
     for entry in std::fs::read_dir(state_directory)? {
         let entry = entry?;
-        if !is_uefi_variables(entry.file_name().as_bytes()) {
+        if !is_uefi_variables_file(entry.file_name().as_bytes()) {
             continue;
         }
         let metadata = entry.metadata()?;

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_program_takes_the_place_of_one_that_has_ended() {
+    async fn a_new_helper_replaces_one_that_has_exited() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path();
         let runner = ScriptedRunner::new();

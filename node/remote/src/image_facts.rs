@@ -3,7 +3,7 @@
 use basalt_port::image::ImageFacts;
 use basalt_storage::image::ImageInfo;
 
-pub fn facts(info: ImageInfo) -> ImageFacts {
+pub fn to_image_facts(info: ImageInfo) -> ImageFacts {
     ImageFacts {
         fingerprint: info.fingerprint,
         size: info.size,

@@ -47,7 +47,7 @@ use basalt_port::PortError;
 use basalt_port::image::ImageFacts;
 use basalt_port::remote::{ListedImage, Offer, ProgressCallback, PushTarget, RemoteImage, Remotes, ServerPolicy};
 
-use crate::image_facts::facts;
+use crate::image_facts::to_image_facts;
 use error::Error;
 use fetch::{Fetcher, ServerAccess};
 use proxy::Proxies;
@@ -164,7 +164,7 @@ impl Remotes for NodeRemotes {
         notify("Checking the image".into());
         let info = download.finish(offer.fingerprint.as_ref()).await?;
         self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
-        Ok(facts(info))
+        Ok(to_image_facts(info))
     }
 
     async fn push(&self, image: &Image, target: &PushTarget, notify: ProgressCallback<'_>) -> Result<(), PortError> {

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_hold_what_is_said() {
+    fn queries_encode_values_and_omit_empty_ones() {
         assert_eq!(query(&[("secret", ""), ("project", "")]), "");
         assert_eq!(query(&[("secret", "a/b"), ("project", "blue")]), "?secret=a%2Fb&project=blue");
         assert_eq!(query(&[("secret", ""), ("project", "blue")]), "?project=blue");

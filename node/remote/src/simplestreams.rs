@@ -62,7 +62,7 @@ pub(super) fn list(
 ) -> Vec<ListedImage> {
     let mut images = Vec::new();
     for product in products {
-        let architecture = kernel_name(&product.arch).to_owned();
+        let architecture = kernel_architecture_name(&product.arch).to_owned();
         if !architectures.contains(&architecture) {
             continue;
         }
@@ -196,7 +196,7 @@ struct Build<'a> {
 pub(super) fn find(products: &[Product], base_url: &Url, query: &Query<'_>) -> Result<Offer, Error> {
     let mut has_alias_match = false;
     for architecture in query.architectures {
-        for product in products.iter().filter(|p| kernel_name(&p.arch) == *architecture) {
+        for product in products.iter().filter(|p| kernel_architecture_name(&p.arch) == *architecture) {
             if !product.has_alias(query.name) {
                 continue;
             }
@@ -240,8 +240,9 @@ fn find_by_fingerprint(products: &[Product], base_url: &Url, query: &Query<'_>) 
 impl Product {
     /// Whether `name` is one of the product's aliases, with or without the architecture appended.
     fn has_alias(&self, name: &str) -> bool {
-        let name_without_architecture =
-            [&self.arch, kernel_name(&self.arch)].iter().find_map(|arch| name.strip_suffix(*arch)?.strip_suffix('/'));
+        let name_without_architecture = [&self.arch, kernel_architecture_name(&self.arch)]
+            .iter()
+            .find_map(|arch| name.strip_suffix(*arch)?.strip_suffix('/'));
         self.aliases
             .split(',')
             .map(str::trim)
@@ -359,7 +360,7 @@ fn url_with_query(url: &Url) -> String {
 }
 
 /// Converts Debian's architecture names, which image servers use, to the kernel's.
-fn kernel_name(architecture: &str) -> &str {
+fn kernel_architecture_name(architecture: &str) -> &str {
     match architecture {
         "amd64" => "x86_64",
         "arm64" => "aarch64",

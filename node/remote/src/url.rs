@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_are_judged_like_any_url() {
+    fn redirects_are_validated_like_any_url() {
         let base = Url::parse("https://h:8443/a/b?q").unwrap();
         for (location, path) in [
             ("/c?d", "/c?d"),

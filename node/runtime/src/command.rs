@@ -19,7 +19,7 @@ use tokio::process::{ChildStdin, ChildStdout};
 use crate::Task;
 pub use host::HostRunner;
 
-const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
+const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// One command to run. Never a shell string.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl Invocation {
             args: Vec::new(),
             env: Vec::new(),
             directory: None,
-            time_limit: DEFAULT_DEADLINE,
+            time_limit: DEFAULT_TIME_LIMIT,
             stdin: None,
         }
     }

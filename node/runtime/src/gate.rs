@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn waits_for_those_of_one_name() {
+    async fn waits_for_all_guards_with_one_name() {
         let gate = Gate::new();
         let first = gate.enter("a");
         let second = gate.enter("a");

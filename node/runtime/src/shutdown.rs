@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_child_stops_with_its_parent_and_holds_it_open() {
+    async fn a_child_is_cancelled_with_its_parent_which_waits_for_its_guards() {
         let parent = Shutdown::new();
         let child = parent.child();
         let guard = child.guard("worker");

@@ -1,9 +1,9 @@
 //! Gives the API access to backup targets, and restores instances and volumes from them. A series consists of all
-//! backups of one volume on a backup target, and is identified by a `VolumeId`. A `Guid` identifies a backup within its
+//! backups of one volume on a backup target, and is identified by a `VolumeId`. A `StateGuid` identifies a backup within its
 //! series.
 //!
 //! The backup of an instance consists of a backup in the series of its root disk (the root series), and a backup with
-//! the same `Guid` for each attached storage volume. The latter are in series of their own, called volume series.
+//! the same `StateGuid` for each attached storage volume. The latter are in series of their own, called volume series.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use basalt_port::volumes::IncomingVolume;
 use basalt_runtime::{IdleCache, error_chain};
 use basalt_step::StepError;
 use basalt_step::port_error::{from_kind, from_step_error};
-use basalt_storage::{Error, ErrorKind, Guid, NewVolume, Progress, Store};
-use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_storage::{Error, ErrorKind, NewVolume, Progress, StateGuid, Store};
+use basalt_transfer::external::{ContentSource, IncomingVolumes};
 use basalt_types::backup_file::{AttachedVolume, Index};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
@@ -54,7 +54,7 @@ fn to_port_error(error: Error) -> PortError {
     }
 }
 
-fn backup_id(series: VolumeId, guid: Guid) -> String {
+fn backup_id(series: VolumeId, guid: StateGuid) -> String {
     format!("{series}.{guid}")
 }
 
@@ -68,7 +68,7 @@ async fn find_backup(
     let not_found = || PortError::NotFound(format!("Backup {id:?}"));
     let (series, guid) = id.split_once('.').ok_or_else(not_found)?;
     let series: VolumeId = series.parse().map_err(|_| not_found())?;
-    let guid: Guid = guid.parse().map_err(|_| not_found())?;
+    let guid: StateGuid = guid.parse().map_err(|_| not_found())?;
     let repository = backup_targets.open(backup_target).await.map_err(to_port_error)?;
     let entry =
         repository.list_backups(series).await.map_err(to_port_error)?.into_iter().find(|entry| entry.guid == guid);
@@ -199,11 +199,11 @@ impl Port for NodeBackupTargets {
         repository.remove(series, entry.guid).await.map_err(to_port_error)?;
         self.backup_targets.request_check(name, series).await;
         let view = self.backup_targets.cluster.view();
-        let running_backups: Vec<Guid> =
-            view.backup_series.values().filter_map(|record| record.running_backup_id.map(Guid::from)).collect();
+        let running_backups: Vec<StateGuid> =
+            view.backup_series.values().filter_map(|record| record.running_backup_id.map(StateGuid::from)).collect();
         // An orphan is the backup of an attached volume whose instance backup is deleted. Older orphans are removed
-        // too, because they may have been kept as bases of the deleted backup. `Guid`s sort by their creation time.
-        let is_obsolete = |guid: Guid| guid <= entry.guid && !running_backups.contains(&guid);
+        // too, because they may have been kept as bases of the deleted backup. `StateGuid`s sort by their creation time.
+        let is_obsolete = |guid: StateGuid| guid <= entry.guid && !running_backups.contains(&guid);
         repository
             .remove_orphans(|orphan_series| belongs_to(orphan_series, series), is_obsolete)
             .await
@@ -235,7 +235,7 @@ impl BackupFile for OpenedBackup {
 struct RestoreSource {
     repository: Repository,
     series: VolumeId,
-    guid: Guid,
+    guid: StateGuid,
     /// Whether the restore fails unless the result matches the saved data.
     verifies_data: bool,
     pools: Arc<Pools>,
@@ -262,7 +262,7 @@ impl IncomingVolume for PendingRestore {
 }
 
 #[async_trait]
-impl Fill for PendingRestore {
+impl ContentSource for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore {
             content: RestoreSource { repository, series, guid, verifies_data, pools, backup_target },

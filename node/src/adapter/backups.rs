@@ -23,7 +23,7 @@ use basalt_step::port_error::{from_step_error, from_storage_error};
 use basalt_step::user_error::redact_for_response;
 use basalt_storage::shift::ForeignIdMap;
 use basalt_storage::{NewVolume, Point, Progress, Store};
-use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_transfer::external::{ContentSource, IncomingVolumes};
 use basalt_transfer::volume::VolumeSender;
 use basalt_types::backup_file::Index;
 use futures_util::{StreamExt, stream};
@@ -229,7 +229,7 @@ impl IncomingVolume for PendingRestore {
 }
 
 #[async_trait]
-impl Fill for PendingRestore {
+impl ContentSource for PendingRestore {
     async fn fill(self: Box<Self>, store: &Store, new_volume: &NewVolume) -> Result<(), StepError> {
         let PendingRestore { file, contents, growth, progress, backups, .. } = *self;
         // Restored data can need more space than the saved size. The volume may therefore grow during the restore, as

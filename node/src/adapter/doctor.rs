@@ -83,7 +83,7 @@ impl NodeDoctor {
         let local_member = self.backup_targets.cluster.raft_status().local_id;
         let mut findings = Vec::new();
         for target in view.backup_targets.values() {
-            let Err(error) = self.backup_targets.check_files(target).await else { continue };
+            let Err(error) = self.backup_targets.check_key_files(target).await else { continue };
             // `backup_sources` lists what this member backs up to the backup target. Warn even if that list is empty,
             // because instances may move here.
             let severity = if view.backup_sources(local_member, &target.name).is_empty() { WARNING } else { ERROR };
@@ -110,8 +110,8 @@ impl Doctor for NodeDoctor {
         );
         if let Some(findings) = blocked_network_findings {
             // Record that the firewall check has run. Its findings are part of `findings`, which the next line adds.
-            checkup.add("firewall", []);
-            checkup.add(NETWORKS_CHECK, findings.into_iter().chain(tunnel_finding));
+            checkup.record_check("firewall", []);
+            checkup.record_check(NETWORKS_CHECK, findings.into_iter().chain(tunnel_finding));
         }
         checkup.findings.extend(key_findings.unwrap_or_else(|_| {
             let problem = "the keys and logins of backup targets cannot be read in time";
@@ -126,7 +126,7 @@ impl Doctor for NodeDoctor {
     }
 
     fn recent_log(&self) -> String {
-        crate::log::recent()
+        crate::log::recent_lines()
     }
 }
 
@@ -149,6 +149,6 @@ pub(crate) async fn examine_host(state_dir: &Path, facts: HostFacts, is_member: 
     let problem = format!("the disk of {} {condition}", state_dir.display());
     let remedy =
         format!("check the disk; delete unused images and volumes, or enlarge it: see {}", manual::path("operate.md"));
-    checkup.add("state-disk", [Finding::new(severity, "state-disk", problem, remedy)]);
+    checkup.record_check("state-disk", [Finding::new(severity, "state-disk", problem, remedy)]);
     checkup
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use basalt_driver::{Drivers, Error, GuestAccess, GuestScreen, InstanceDriver};
 use basalt_migration::pause_lock::PauseLocks;
 use basalt_model::instance::{Engine, ScreenProtocol};
-use basalt_model::microvm::REMEDY;
+use basalt_model::microvm::USE_QEMU_HINT;
 use basalt_model::{Cluster, InstanceId};
 use basalt_port::{ExecRequest, GuestIo, GuestProcess, Guests, PortError};
 use basalt_step::user_error::{configured_paths, redact, redact_for_response};
@@ -38,7 +38,7 @@ impl NodeGuests {
         let driver = self.driver(id)?;
         driver.and_then(|driver| driver.screens()).ok_or_else(|| {
             PortError::Invalid(match driver.map(|driver| driver.engine()) {
-                Some(Engine::Vmm) => format!("a microVM has no screen, only its text console: {REMEDY}"),
+                Some(Engine::Vmm) => format!("a microVM has no screen, only its text console: {USE_QEMU_HINT}"),
                 Some(_) | None => "containers have no graphical console; use the text console (type=console)".into(),
             })
         })

@@ -9,7 +9,7 @@ use basalt_pools::Pools;
 use basalt_pools::image_cache::ImageCache;
 use basalt_port::PortError;
 use basalt_port::image::{ImageFacts, ImageFiles, ImageUpload, Images, PublishRequest};
-use basalt_remote::image_facts::facts;
+use basalt_remote::image_facts::to_image_facts;
 use basalt_step::port_error::from_storage_error;
 use basalt_storage::image::Import;
 
@@ -53,7 +53,7 @@ impl ImageUpload for Upload {
         let info = self.import.finish(expected_fingerprint).await.map_err(from_storage_error)?;
         // Keep the files from being removed as unused until the image is added to a project.
         image_cache.protect(info.fingerprint.clone(), &cluster.view());
-        Ok(facts(info))
+        Ok(to_image_facts(info))
     }
 }
 

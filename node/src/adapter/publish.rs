@@ -6,7 +6,7 @@ use basalt_model::Fingerprint;
 use basalt_model::instance::Instance;
 use basalt_port::PortError;
 use basalt_port::image::{ImageFacts, PublishRequest};
-use basalt_remote::image_facts::facts;
+use basalt_remote::image_facts::to_image_facts;
 use basalt_step::port_error::from_storage_error;
 use basalt_storage::image::{ImageInfo, Publication};
 use basalt_storage::{Point, Progress, TreeView};
@@ -50,7 +50,7 @@ impl NodeImages {
         }
         // Keep the cache's cleanup from removing the files before the image is added to a project.
         self.image_cache.protect(info.fingerprint.clone(), &self.cluster.view());
-        Ok(facts(info))
+        Ok(to_image_facts(info))
     }
 
     /// Packs the files of `tree`, a read-only view of the root volume or its snapshot, into an image in the image

@@ -15,7 +15,7 @@ use basalt_step::StepError;
 use basalt_step::port_error::{from_step_error, from_storage_error};
 use basalt_storage::image::reserve::ReserveMeter;
 use basalt_storage::{Attached, Build, BuildStart, NewVolume, Store};
-use basalt_transfer::external::{Fill, IncomingVolumes};
+use basalt_transfer::external::{ContentSource, IncomingVolumes};
 use bytes::Bytes;
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
@@ -183,7 +183,7 @@ impl IncomingVolume for UploadedVolume {
 }
 
 #[async_trait]
-impl Fill for UploadedVolume {
+impl ContentSource for UploadedVolume {
     async fn fill(self: Box<Self>, _: &Store, _: &NewVolume) -> Result<(), StepError> {
         self.build.finish().await?;
         Ok(())

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use basalt_agent::Networks;
 use basalt_model::decision::warning;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Cluster, Command, NetworkName, NodeId, PoolName, StateView, WarningId};
 use basalt_pools::grow;
 use basalt_pools::health::Health;
@@ -20,7 +20,7 @@ use super::soft_limits;
 
 /// Interval between two updates of the warnings. They are updated even if the host has not changed, because a user may
 /// have deleted a warning.
-const PERIOD: Duration = Duration::from_secs(2);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval between two scans of the host's firewall rules, which other programs can change at any time.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval between scans is this multiple of a scan's duration, up to `MAX_SCAN_INTERVAL`.
@@ -86,7 +86,7 @@ impl HostWarnings {
             self.update_warnings(scans.confirmed_blocked.as_ref()).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(PERIOD) => {}
+                () = tokio::time::sleep(UPDATE_INTERVAL) => {}
             }
         }
     }
@@ -101,7 +101,7 @@ impl HostWarnings {
         let pools = self.pool_health.borrow().clone();
         let unchecked_pools = view.pools.keys().filter(|name| !pools.contains_key(*name)).map(pool_entity);
         let unchecked_pools: BTreeSet<String> = unchecked_pools.collect();
-        let is_checked = |cause: &Cause| match cause.kind {
+        let is_checked = |cause: &WarningKey| match cause.kind {
             Kind::NetworkFailure => blocked_networks.is_some(),
             Kind::PoolDegraded | Kind::PoolFilling | Kind::UnknownVolumes => !unchecked_pools.contains(&cause.entity),
             Kind::StandbyCopy => self.overdue_standby_copies.borrow().is_some(),
@@ -129,8 +129,8 @@ impl HostWarnings {
         // This task resolves only the warnings that it is responsible for. `has_own_reporter` excludes the warnings
         // that the leader's warning controller raises and resolves.
         let is_managed_cause =
-            |cause: &Cause| cause.has_own_reporter() && cause.node == Some(self.local_member) && is_checked(cause);
-        let problems = self.causes(&view, blocked_networks, &pools);
+            |cause: &WarningKey| cause.has_own_reporter() && cause.node == Some(self.local_member) && is_checked(cause);
+        let problems = self.current_problems(&view, blocked_networks, &pools);
         let new_warning_id = || WarningId(uuid::Uuid::new_v4());
         for command in warning::update_commands(&view, &problems, is_managed_cause, self.clock.now(), new_warning_id) {
             if let Err(error) = self.cluster.propose(Command::Warning(command)).await {
@@ -140,15 +140,15 @@ impl HostWarnings {
         }
     }
 
-    /// Returns the problems that this host has now, each with its message. A `Cause` identifies a warning: its kind,
+    /// Returns the problems that this host has now, each with its message. A `WarningKey` identifies a warning: its kind,
     /// and the API path of the affected object (`entity`).
-    fn causes(
+    fn current_problems(
         &self,
         view: &StateView,
         blocked_networks: Option<&BlockedNetworks>,
         pools: &BTreeMap<PoolName, Health>,
-    ) -> BTreeMap<Cause, String> {
-        let make_cause = |kind, entity| Cause { kind, project: None, entity, node: Some(self.local_member) };
+    ) -> BTreeMap<WarningKey, String> {
+        let make_cause = |kind, entity| WarningKey { kind, project: None, entity, node: Some(self.local_member) };
         let mut causes = BTreeMap::new();
         let member_entity =
             view.members.get(&self.local_member).map(|member| format!("/1.0/cluster/members/{}", member.name));
@@ -161,7 +161,7 @@ impl HostWarnings {
             for instance in view.instances_owned_by(self.local_member) {
                 let Some(why) = soft_limits::warning(view, instance) else { continue };
                 let cause_of_limit = make_cause(Kind::MissingHostFacility, format!("/1.0/instances/{}", instance.name));
-                causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_limit }, why);
+                causes.insert(WarningKey { project: Some(instance.project.clone()), ..cause_of_limit }, why);
             }
         }
         let network_warning = |(name, why): (&NetworkName, &String)| {
@@ -179,7 +179,7 @@ impl HostWarnings {
         for (id, why) in self.overdue_standby_copies.borrow().iter().flatten() {
             let Some(instance) = view.instances.get(id) else { continue };
             let cause_of_copy = make_cause(Kind::StandbyCopy, format!("/1.0/instances/{}", instance.name));
-            causes.insert(Cause { project: Some(instance.project.clone()), ..cause_of_copy }, why.clone());
+            causes.insert(WarningKey { project: Some(instance.project.clone()), ..cause_of_copy }, why.clone());
         }
         causes
     }
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     /// Returns what is wrong, by the object that has the problem.
-    fn open(cluster: &LocalCluster) -> BTreeMap<String, String> {
+    fn unresolved_warnings(cluster: &LocalCluster) -> BTreeMap<String, String> {
         let view = cluster.view();
         let open = view.warnings.values().filter(|warning| warning.status != Status::Resolved);
         open.map(|warning| (warning.cause.entity.clone(), warning.message.clone())).collect()
@@ -279,7 +279,7 @@ mod tests {
         ] {
             sender.send_replace(pools.into_iter().map(|(name, health)| (name.clone(), health.clone())).collect());
             warnings.update_warnings(None).await;
-            let reported: Vec<String> = open(&cluster).into_keys().collect();
+            let reported: Vec<String> = unresolved_warnings(&cluster).into_keys().collect();
             assert_eq!(reported, expected.into_iter().map(entity).collect::<Vec<_>>());
         }
     }
@@ -317,7 +317,7 @@ mod tests {
             overdue_standby_copies: copies,
             clock,
         };
-        let reported = || open(&cluster);
+        let reported = || unresolved_warnings(&cluster);
         let missing = ("/1.0/cluster/members/node1".to_owned(), "no lxcfs".to_owned());
         let blocked = ("/1.0/networks/lab".to_owned(), "a table drops DHCP requests".to_owned());
         warnings.update_warnings(Some(&[(NetworkName::new("lab").unwrap(), blocked.1.clone())].into())).await;

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_says_what_is_offered() {
+    fn capabilities_are_read_from_kernel_files() {
         let root = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {
             let path = root.path().join(file);

@@ -7,7 +7,7 @@ use basalt_model::instance::{Instance, Kind};
 use basalt_model::keys::instance::{LIMITS_MEMORY, LIMITS_MEMORY_ENFORCE};
 
 /// Whether the kernel of this host ignores soft memory limits.
-pub fn are_discarded() -> bool {
+pub fn are_ignored_by_kernel() -> bool {
     let probe_result = Layout::read_from_host().and_then(|layout| layout.discards_soft_limits());
     probe_result
         .inspect_err(|error| tracing::warn!(%error, "cannot determine whether soft memory limits work"))

@@ -114,7 +114,7 @@ pub struct Flags {
 
 impl Flags {
     /// Returns the file's settings, overridden by the flags.
-    pub fn override_file(&self, file: Raw) -> Raw {
+    pub fn override_file_settings(&self, file: Raw) -> Raw {
         Raw {
             state_dir: self.state_dir.clone().or(file.state_dir),
             listen: self.listen.clone().or(file.listen),

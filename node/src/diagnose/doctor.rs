@@ -30,7 +30,11 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 impl Diagnostics {
-    pub(super) async fn examine(&self, network: &Network, hosts: &BTreeMap<String, wire::Host>) -> Vec<wire::Finding> {
+    pub(super) async fn examine_network(
+        &self,
+        network: &Network,
+        hosts: &BTreeMap<String, wire::Host>,
+    ) -> Vec<wire::Finding> {
         let view = self.cluster.view();
         let expected = doctor::expected_network(&view, network);
         let mut findings = expected.state_findings.clone();
@@ -150,7 +154,7 @@ async fn compare_rows(view: &StateView, northbound: &dyn Northbound, unit: &str)
     let snapshot = northbound.snapshot().map_err(|e| error_chain(&e))?;
     let comparison = basalt_runtime::spawn_blocking("doctor", move || {
         let cluster_id = view.cluster_id;
-        let desired_rows = topology::desired_rows(cluster_id, &topology::read(&view));
+        let desired_rows = topology::desired_rows(cluster_id, &topology::read_logical_topology(&view));
         doctor::check_rows(&unit, &desired_rows, &snapshot.actual_rows(cluster_id))
     });
     comparison.await.map_err(|panic| panic.to_string())

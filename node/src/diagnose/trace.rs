@@ -26,7 +26,7 @@ impl Diagnostics {
         let no_southbound_error = || PortError::Unavailable(super::NO_SOUTHBOUND.into());
         let remotes = self.southbound_address().await.ok_or_else(no_southbound_error)?;
         // `rows` are the desired rows of the northbound database. `names` translates OVN's names into names for the user.
-        let logical_topology = topology::read(&view);
+        let logical_topology = topology::read_logical_topology(&view);
         let rows = topology::desired_rows(view.cluster_id, &logical_topology);
         let mut names = Names::new(&logical_topology, &rows);
         names.ports = request.port_names;
@@ -35,20 +35,20 @@ impl Diagnostics {
             Payload::Tcp(port) => trace::Payload::Tcp(port),
             Payload::Udp(port) => trace::Payload::Udp(port),
         };
-        let packet = match trace::packet(&logical_topology, &request.source_logical_port, request.destination, payload)
-        {
-            Ok(packet) => packet,
-            Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
-            // The guest would get no answer to its ARP request or neighbour solicitation, so there is no packet to
-            // trace, and no output of `ovn-trace`.
-            Err(trace::PacketError::NoNeighbour(reason)) => {
-                return Ok(to_wire(
-                    PacketPath { steps: Vec::new(), outcome: PacketOutcome::Dropped { by: reason } },
-                    &names,
-                    String::new(),
-                ));
-            }
-        };
+        let packet =
+            match trace::build_packet(&logical_topology, &request.source_logical_port, request.destination, payload) {
+                Ok(packet) => packet,
+                Err(trace::PacketError::Invalid(why)) => return Err(PortError::Invalid(why)),
+                // The guest would get no answer to its ARP request or neighbour solicitation, so there is no packet to
+                // trace, and no output of `ovn-trace`.
+                Err(trace::PacketError::NoNeighbour(reason)) => {
+                    return Ok(to_wire(
+                        PacketPath { steps: Vec::new(), outcome: PacketOutcome::Dropped { by: reason } },
+                        &names,
+                        String::new(),
+                    ));
+                }
+            };
         let southbound =
             self.connections.southbound(&view, &remotes).map_err(|e| PortError::Unavailable(error_chain(&e)))?;
         // The network's objects in OVN have names that begin with this prefix. A binding assigns a port to a chassis
@@ -81,8 +81,13 @@ impl Diagnostics {
             let member = member.map_or(gateway, |m| m.name.as_str());
             names.ports.insert(format!("{prefix}-ls-ext-lsp-provider"), format!("{uplink}, through {member}"));
         }
-        let path =
-            correct_for_unbound_ports(trace::read(&trace_output, &names), &bindings, &packet.port, &prefix, &names);
+        let path = correct_for_unbound_ports(
+            trace::parse_output(&trace_output, &names),
+            &bindings,
+            &packet.port,
+            &prefix,
+            &names,
+        );
         Ok(to_wire(path, &names, trace_output))
     }
 

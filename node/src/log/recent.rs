@@ -20,7 +20,7 @@ const SHOWN_FIELDS: &str = "address backup_target bridge code count device from 
 static LINES: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 
 /// Returns the kept lines, oldest first.
-pub fn recent() -> String {
+pub fn recent_lines() -> String {
     LINES.lock().iter().map(String::as_str).collect()
 }
 
@@ -73,7 +73,7 @@ mod tests {
             tracing::debug!("detail");
             tracing::warn!(target: "hyper", "foreign");
         });
-        let text = recent();
+        let text = recent_lines();
         assert_eq!(text.lines().count(), MAX_LINES);
         assert!(text.ends_with(" failed count=1000 error=<omitted>\n") && !text.contains("count=0 "), "{text}");
     }

@@ -14,7 +14,7 @@ use basalt_transfer::volume::{StandbyCopy, VolumeSender};
 
 use super::client::PeerClient;
 use super::volumes::MEASURE_TIMEOUT;
-use super::{VOLUME_COPY, VOLUME_ESTIMATE, VOLUME_LEAST_SIZE, path_of};
+use super::{VOLUME_ESTIMATE, VOLUME_MINIMUM_SIZE, VOLUME_STANDBY_COPY, path_of};
 
 /// Time limit for a member to describe its standby copy.
 const STANDBY_COPY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,9 +47,9 @@ pub fn routes(estimates: Estimates) -> Router {
         Json(estimates.local_minimum_size(id).await)
     }
     Router::new()
-        .route(VOLUME_LEAST_SIZE, get(serve_minimum_size))
+        .route(VOLUME_MINIMUM_SIZE, get(serve_minimum_size))
         .route(VOLUME_ESTIMATE, get(serve_bytes_to_move))
-        .route(VOLUME_COPY, get(serve_standby_copy))
+        .route(VOLUME_STANDBY_COPY, get(serve_standby_copy))
         .with_state(estimates)
 }
 
@@ -72,7 +72,7 @@ impl Estimates {
         if owner == self.sender.cluster.raft_status().local_id {
             return self.local_minimum_size(id).await;
         }
-        let path = path_of(VOLUME_LEAST_SIZE, &[&id]);
+        let path = path_of(VOLUME_MINIMUM_SIZE, &[&id]);
         self.peers.get_json(owner, &path, MEASURE_TIMEOUT).await.unwrap_or(None)
     }
 
@@ -88,7 +88,7 @@ impl Estimates {
     async fn local_bytes_to_move(&self, id: VolumeId, target: NodeId, pool: &PoolName) -> Option<u64> {
         // Only a member that is assigned a standby copy of the volume is asked.
         let standby_copy = if self.sender.cluster.view().is_assigned_volume_standby(target, id) {
-            let path = path_of(VOLUME_COPY, &[&id, pool]);
+            let path = path_of(VOLUME_STANDBY_COPY, &[&id, pool]);
             self.peers.get_json(target, &path, STANDBY_COPY_TIMEOUT).await.unwrap_or(None)
         } else {
             None

@@ -28,7 +28,7 @@ pub fn routes(samples: Arc<Samples>) -> Router {
     async fn live(State(samples): State<Arc<Samples>>) -> Json<States> {
         Json(samples.all().into_iter().collect())
     }
-    Router::new().route(super::LIVE, get(live)).with_state(samples)
+    Router::new().route(super::LIVE_STATES_PATH, get(live)).with_state(samples)
 }
 
 /// A member's last answer, with the time it arrived.
@@ -59,7 +59,7 @@ impl PeerLiveStates {
             let states = states.into_iter().collect();
             self.cached_states.lock().insert(node, (Instant::now(), states));
         };
-        self.peers.get_json_from_others(super::LIVE, RESPONSE_TIMEOUT, is_stale, store_states).await;
+        self.peers.get_json_from_others(super::LIVE_STATES_PATH, RESPONSE_TIMEOUT, is_stale, store_states).await;
         let mut cached_states = self.cached_states.lock();
         cached_states.retain(|node, _| view.members.contains_key(node));
         from_current_owners(&view, &cached_states)

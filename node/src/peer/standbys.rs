@@ -35,7 +35,7 @@ pub fn routes(cluster: Arc<dyn Cluster>, pools: Arc<Pools>, clock: Clock) -> Rou
     ) -> Json<CopyAges> {
         Json(local_copy_ages(&cluster.view(), cluster.raft_status().local_id, &pools, &clock))
     }
-    Router::new().route(super::STANDBYS, get(serve_ages)).with_state((cluster, pools, clock))
+    Router::new().route(super::STANDBY_AGES, get(serve_ages)).with_state((cluster, pools, clock))
 }
 
 /// Serves the requests of members with standby copies to take the snapshots of an instance group that this member owns.
@@ -54,7 +54,7 @@ pub fn capture_routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         });
         result_receiver.await.map_err(|_| unavailable_error())?.map_err(|why| (StatusCode::CONFLICT, why.to_string()))
     }
-    Router::new().route(super::STANDBY_STATES, post(capture)).with_state((agent, supervisor))
+    Router::new().route(super::STANDBY_SNAPSHOTS, post(capture)).with_state((agent, supervisor))
 }
 
 fn local_copy_ages(view: &ClusterState, local_member: NodeId, pools: &Pools, clock: &Clock) -> CopyAges {
@@ -87,7 +87,12 @@ impl StandbyAges for PeerStandbys {
             ages_by_member.insert(node, ages);
         };
         self.peers
-            .get_json_from_others(super::STANDBYS, RESPONSE_TIMEOUT, |node| standby_members.contains(&node), store_ages)
+            .get_json_from_others(
+                super::STANDBY_AGES,
+                RESPONSE_TIMEOUT,
+                |node| standby_members.contains(&node),
+                store_ages,
+            )
             .await;
         let local_ages = local_copy_ages(&view, local_member, &self.pools, &self.clock);
         let mut copies: BTreeMap<_, Vec<_>> = BTreeMap::new();

@@ -1,7 +1,7 @@
 //! The requests that the target of a VM's live migration sends to the source: for the VM's description and the record
-//! of its virtual hardware, and for the migration's connections. A `Line` is the purpose of a connection, such as the
+//! of its virtual hardware, and for the migration's connections. A `ConnectionPurpose` is the purpose of a connection, such as the
 //! memory or one disk. The description has the facts about the running VM from which the target recreates it. The
-//! hardware record has the virtual hardware that the VM keeps across restarts. An `OutgoingId` identifies a migration
+//! hardware record has the virtual hardware that the VM keeps across restarts. An `OutgoingMigrationId` identifies a migration
 //! by its instance and by the epoch that the instance gets on the target.
 
 use std::io;
@@ -16,7 +16,7 @@ use axum::routing::get;
 use basalt_agent::Agent;
 use basalt_driver::ByteStream;
 use basalt_migration::source::vm;
-use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
+use basalt_migration::vm_transport::{ConnectionPurpose, OutgoingMigrationId, VmTransport};
 use basalt_model::{Epoch, InstanceId, NodeId};
 use basalt_port::transfer::Rounds;
 use basalt_runtime::{Supervisor, error_chain};
@@ -24,7 +24,7 @@ use basalt_step::StepError;
 use http::{Request, StatusCode};
 
 use super::client::PeerClient;
-use super::{VM_DESCRIPTION, VM_HARDWARE, VM_LINE, path_of, transfers, upgrade};
+use super::{VM_DESCRIPTION, VM_HARDWARE, VM_MIGRATION_CONNECTION, path_of, transfers, upgrade};
 
 /// Name of the protocol to which an HTTP connection is upgraded, to become one of the migration's connections.
 const PROTOCOL: &str = "basalt-machine";
@@ -49,8 +49,11 @@ fn error_response(error: &StepError) -> Response {
 pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     async fn describe(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match vm::describe(agent.for_migration().migration_context(), OutgoingId { id, target_epoch: Epoch(epoch) })
-            .await
+        match vm::describe(
+            agent.for_migration().migration_context(),
+            OutgoingMigrationId { id, target_epoch: Epoch(epoch) },
+        )
+        .await
         {
             Ok(description) => description.into_response(),
             Err(why) => error_response(&why),
@@ -58,7 +61,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     }
     async fn hardware(State(service): State<Service>, Path((id, epoch)): Path<(InstanceId, u64)>) -> Response {
         let Some(agent) = (service.agent)() else { return StatusCode::SERVICE_UNAVAILABLE.into_response() };
-        match vm::hardware_record(&*agent, OutgoingId { id, target_epoch: Epoch(epoch) }).await {
+        match vm::hardware_record(&*agent, OutgoingMigrationId { id, target_epoch: Epoch(epoch) }).await {
             Ok(Some(hardware)) => hardware.into_response(),
             Ok(None) => StatusCode::NO_CONTENT.into_response(),
             Err(why) => error_response(&why),
@@ -69,11 +72,11 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
         Path((id, epoch, line)): Path<(InstanceId, u64, String)>,
         request: Request<Body>,
     ) -> Response {
-        let Some(line) = Line::from_name(&line) else { return StatusCode::NOT_FOUND.into_response() };
+        let Some(line) = ConnectionPurpose::from_name(&line) else { return StatusCode::NOT_FOUND.into_response() };
         let Some(agent) = (service.agent)() else {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         };
-        let migration_id = OutgoingId { id, target_epoch: Epoch(epoch) };
+        let migration_id = OutgoingMigrationId { id, target_epoch: Epoch(epoch) };
         upgrade::accept(request, PROTOCOL, &service.supervisor, move |connection| {
             vm::accept_connection(agent, migration_id, line, Box::new(connection));
         })
@@ -81,7 +84,7 @@ pub fn routes(agent: AgentSource, supervisor: Supervisor) -> Router {
     Router::new()
         .route(VM_DESCRIPTION, get(describe))
         .route(VM_HARDWARE, get(hardware))
-        .route(VM_LINE, get(connect))
+        .route(VM_MIGRATION_CONNECTION, get(connect))
         .with_state(Service { agent, supervisor })
 }
 
@@ -100,12 +103,12 @@ async fn get_text(peers: &PeerClient, owner: NodeId, path: &str) -> Result<Optio
 
 #[async_trait]
 impl VmTransport for PeerClient {
-    async fn hardware(&self, owner: NodeId, migration_id: OutgoingId) -> Result<Option<String>, StepError> {
+    async fn hardware(&self, owner: NodeId, migration_id: OutgoingMigrationId) -> Result<Option<String>, StepError> {
         let path = path_of(VM_HARDWARE, &[&migration_id.id, &migration_id.target_epoch.0]);
         get_text(self, owner, &path).await
     }
 
-    async fn describe(&self, owner: NodeId, migration_id: OutgoingId) -> Result<String, StepError> {
+    async fn describe(&self, owner: NodeId, migration_id: OutgoingMigrationId) -> Result<String, StepError> {
         let path = path_of(VM_DESCRIPTION, &[&migration_id.id, &migration_id.target_epoch.0]);
         let description = get_text(self, owner, &path).await?;
         description.ok_or_else(|| StepError::PeerGone(format!("member {owner} did not return the VM's description")))
@@ -116,8 +119,13 @@ impl VmTransport for PeerClient {
         transfers::rounds(self, owner, id.into()).await
     }
 
-    async fn open(&self, owner: NodeId, migration_id: OutgoingId, line: Line) -> io::Result<Box<dyn ByteStream>> {
-        let path = path_of(VM_LINE, &[&migration_id.id, &migration_id.target_epoch.0, &line.name()]);
+    async fn open(
+        &self,
+        owner: NodeId,
+        migration_id: OutgoingMigrationId,
+        line: ConnectionPurpose,
+    ) -> io::Result<Box<dyn ByteStream>> {
+        let path = path_of(VM_MIGRATION_CONNECTION, &[&migration_id.id, &migration_id.target_epoch.0, &line.name()]);
         Ok(Box::new(upgrade::open(self, owner, &path, PROTOCOL).await?))
     }
 }

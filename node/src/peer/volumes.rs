@@ -1,5 +1,5 @@
 //! Requests to the owner of a volume: for its usage, and to take the snapshots for the next update (round) of its
-//! standby copies. `VOLUME_USAGE` and `STANDBY_STATES` are the path templates of these requests, and `path_of` fills in
+//! standby copies. `VOLUME_USAGE` and `STANDBY_SNAPSHOTS` are the path templates of these requests, and `path_of` fills in
 //! a template's parameters.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use http::StatusCode;
 
 use super::client::PeerClient;
 use super::streams::PeerLink;
-use super::{STANDBY_STATES, VOLUME_USAGE, path_of};
+use super::{STANDBY_SNAPSHOTS, VOLUME_USAGE, path_of};
 
 /// Timeout for measuring a volume: its owner may have to scan every file.
 pub(super) const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,7 +53,7 @@ impl VolumeTransport for PeerVolumes {
 
     /// Asks the owner of an instance group to take the snapshots for one update of the group's standby copies.
     async fn capture(&self, owner: NodeId, request: &RoundRequest) -> Result<(), StepError> {
-        let exchange = self.0.post(owner, STANDBY_STATES, request, MAX_REFUSAL_SIZE);
+        let exchange = self.0.post(owner, STANDBY_SNAPSHOTS, request, MAX_REFUSAL_SIZE);
         let why = match tokio::time::timeout(CAPTURE_TIMEOUT, exchange).await {
             Ok(Ok(response)) if response.status() == StatusCode::OK => return Ok(()),
             Ok(Ok(error_response)) => String::from_utf8_lossy(error_response.body()).into_owned(),

@@ -37,12 +37,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// How often the digests are stored.
 const DIGEST_SAVE_INTERVAL: Duration = Duration::from_secs(600);
 /// Longest time by which the last round delays a stop of the agent.
-pub const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(3);
+pub const FINAL_RECORD_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 const DIGESTS_FILE: &str = "volume-records.json";
 
 /// Writes the recovery records of this member's volumes.
 #[derive(Debug)]
-pub struct Records {
+pub struct RecordWriter {
     local_member: NodeId,
     cluster: Arc<dyn Cluster>,
     pools: Arc<Pools>,
@@ -53,13 +53,13 @@ pub struct Records {
     unwritten_volumes: BTreeSet<VolumeId>,
 }
 
-impl Records {
+impl RecordWriter {
     /// Loads the digests stored before a restart. Without them, all records are written again.
     pub fn new(local_member: NodeId, cluster: Arc<dyn Cluster>, pools: Arc<Pools>) -> Self {
         let state_dir = pools.host().state_dir.clone();
         let digests_json = fs::read(state_dir.join(DIGESTS_FILE)).unwrap_or_default();
         let written_digests = serde_json::from_slice(&digests_json).unwrap_or_default();
-        Records { local_member, cluster, pools, state_dir, written_digests, unwritten_volumes: BTreeSet::new() }
+        RecordWriter { local_member, cluster, pools, state_dir, written_digests, unwritten_volumes: BTreeSet::new() }
     }
 
     /// Writes records until `shutdown` is cancelled, and then delays the shutdown for one last round. The caller should
@@ -86,7 +86,7 @@ impl Records {
                 () = next_round => {}
             }
         }
-        if tokio::time::timeout(LAST_ROUND_TIMEOUT, self.write_last_round(&previous_view)).await.is_err() {
+        if tokio::time::timeout(FINAL_RECORD_WRITE_TIMEOUT, self.write_last_round(&previous_view)).await.is_err() {
             tracing::warn!("some records of volumes are only written at the next start");
         }
         self.save_digests().await;

@@ -49,7 +49,7 @@ pub(super) enum Step {
 
 /// Result of trying a command on the copy of the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum CommandOutcome {
     Planned,
     /// Something is missing that the operator can create.
     MissingPrerequisite,
@@ -201,31 +201,31 @@ impl Planner {
     }
 
     /// Adds a command for an object of a project, or reports why it cannot be recovered.
-    fn plan_object(&mut self, description: &str, project: &ProjectName, command: Command) -> Verdict {
+    fn plan_object(&mut self, description: &str, project: &ProjectName, command: Command) -> CommandOutcome {
         match self.try_add_command(command) {
-            Ok(()) => return Verdict::Planned,
+            Ok(()) => return CommandOutcome::Planned,
             Err(Rejected::NotFound { object_type: kind, name })
                 if kind == "profile" && self.waiting_profiles.contains(&name) => {}
             Err(Rejected::NotFound { object_type: kind, name }) => self.record_missing(&kind, &name, project),
             Err(why) => {
                 self.plan.notes.push(format!("{description} stays behind: {why}"));
-                return Verdict::Refused;
+                return CommandOutcome::Refused;
             }
         }
-        Verdict::MissingPrerequisite
+        CommandOutcome::MissingPrerequisite
     }
 
     /// Adds the command that recovers a volume. Returns whether it is planned.
     fn plan_recovery(&mut self, copy: ChosenCopy<'_>, command: Command) -> bool {
         let outcome = self.plan_object(&describe_subject(&copy.record.subject), copy.record.subject.project(), command);
-        if outcome != Verdict::Refused {
+        if outcome != CommandOutcome::Refused {
             let volume = self.to_wire(copy);
             self.plan.volumes.push(volume);
         }
         let addresses = copy.record.addresses.clone();
         // The command above has assigned new IP addresses to the instance. Replace them with the recorded ones at once,
         // because the new addresses may be the recorded addresses of instances that are recovered later.
-        if outcome == Verdict::Planned
+        if outcome == CommandOutcome::Planned
             && !addresses.is_empty()
             && let Err(why) = self.try_add_command(Command::Network(NetworkCommand::Allocate { addresses }))
         {
@@ -233,7 +233,7 @@ impl Planner {
                 .notes
                 .push(format!("{} gets a new address, so restart it: {why}", describe_subject(&copy.record.subject)));
         }
-        outcome == Verdict::Planned
+        outcome == CommandOutcome::Planned
     }
 
     fn record_missing(&mut self, kind: &str, name: &str, project: &ProjectName) {

@@ -186,7 +186,8 @@ fn pool_for_member(pool: &Pool, member: NodeId) -> Pool {
 
 /// Returns the addresses of an instance's network interfaces (its "ports") on bridges that span the cluster.
 fn allocated_addresses(state: &ClusterState, instance: &Instance) -> Vec<Allocation> {
-    let ports = port::addressed_ports_of(state, instance).into_iter().filter(|port| port.network.spans_cluster());
+    let ports =
+        port::ports_with_stored_addresses(state, instance).into_iter().filter(|port| port.network.spans_cluster());
     let allocations = ports.filter_map(|port| {
         let address = port.allocated_addresses?;
         let network = port.network.id();

@@ -113,7 +113,7 @@ impl Search {
 
     /// Adds the unknown volumes in shared pools to this member's search result, unless a member still holds them.
     /// Returns the added volumes that have records, which must be [adopted](Self::adopt) before they are recovered.
-    pub(super) async fn add_shared(
+    pub(super) async fn add_unheld_shared_volumes(
         &self,
         view: &ClusterState,
         search_results: &mut BTreeMap<NodeId, SearchResult>,

@@ -161,7 +161,7 @@ impl Recovery {
             });
             search_results.insert(member.id, search_result);
         }
-        let unheld_volumes = self.search.add_shared(&view, &mut search_results).await;
+        let unheld_volumes = self.search.add_unheld_shared_volumes(&view, &mut search_results).await;
         let mut plan = plan(&self.search.cluster.view(), &search_results, request.start);
         if !plan.volumes.is_empty() {
             plan.missing_prerequisites.extend(missing_answers);

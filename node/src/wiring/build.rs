@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use basalt_agent::guest::files::NodeFiles;
-use basalt_agent::guest::metadata::NodeMetadata;
+use basalt_agent::guest::metadata::VolumeMetadataFiles;
 use basalt_agent::{Networks, Overlay, Samples};
 use basalt_api::Api;
 use basalt_backup::store::s3::S3Client;
@@ -120,7 +120,11 @@ pub(super) async fn build(config: &Config, shutdown: &Shutdown) -> anyhow::Resul
     let ports = Ports {
         guests: guests(&cluster, &engine.drivers, &pause_locks),
         // The metadata and templates that instances have from their images.
-        image_parts: Arc::new(NodeMetadata { cluster: cluster.clone(), pools: pools.clone(), opened_directory: None }),
+        image_parts: Arc::new(VolumeMetadataFiles {
+            cluster: cluster.clone(),
+            pools: pools.clone(),
+            opened_directory: None,
+        }),
         volumes: volumes(&volume_sender, &peers, &clock, &image_cache, &incoming_volumes),
         backups: Arc::new(NodeBackups { sender: volume_sender.clone(), incoming_volumes: incoming_volumes.clone() }),
         migrations: migrations(config, runner, &remotes, &volume_sender, &incoming_volumes),

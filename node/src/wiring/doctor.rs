@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use basalt_runtime::{CommandRunner, HostRunner, Shutdown, Supervisor, fs};
 use basalt_types::diagnosis::Finding;
-use basalt_types::doctor::{Checkup, ERROR, Examined};
+use basalt_types::doctor::{Checkup, ERROR, HostMeasurements};
 
 use super::engine;
 use crate::adapter::doctor::examine_host;
@@ -29,7 +29,7 @@ pub async fn doctor(config: &Config, scratch_directory: &Path) -> anyhow::Result
     let is_member = false;
     let mut checkup = examine_host(&state_dir, facts, is_member).await;
     // List this host in the report. It has no measurements of its clock or of its connections to other members.
-    checkup.hosts.insert(hostname, Examined::default());
+    checkup.hosts.insert(hostname, HostMeasurements::default());
     let socket = config.state_dir.join("unix.socket");
     let no_agent_finding = |error: std::io::Error| {
         let remedy = match error.kind() {
@@ -38,7 +38,7 @@ pub async fn doctor(config: &Config, scratch_directory: &Path) -> anyhow::Result
         };
         Finding::new(ERROR, "agent", format!("no agent answers on {}: {error}", socket.display()), remedy)
     };
-    checkup.add("agent", UnixStream::connect(&socket).err().map(no_agent_finding));
+    checkup.record_check("agent", UnixStream::connect(&socket).err().map(no_agent_finding));
     // Sort the findings, and derive from them whether the host is healthy.
     checkup.conclude();
     Ok(checkup)

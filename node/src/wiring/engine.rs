@@ -141,7 +141,7 @@ pub(super) async fn probe_capabilities(
     let available_engines = probes.iter().filter_map(|(engine, probe)| Some((*engine, probe.version.clone()?)));
     let engine_versions =
         available_engines.map(|(engine, version)| (announced_name(engine).to_owned(), version)).collect();
-    let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_discarded();
+    let discards_soft_limits = config.engine == Engine::Lxc && soft_limits::are_ignored_by_kernel();
     let vm_driver = engines.drivers.all().find(|driver| driver.engine() == instance::Engine::Qemu).cloned();
     let capabilities = HostCapabilities {
         host_info: HostInfo::read(),

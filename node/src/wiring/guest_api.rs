@@ -65,7 +65,8 @@ async fn notify_vms(cluster: Arc<dyn Cluster>, drivers: Drivers, pause_locks: Ar
         let current_states: BTreeMap<_, _> =
             running_vms.filter_map(|vm| Some((vm.id, guest::VisibleState::of_instance(&view, vm)?))).collect();
         for (id, current_state) in &current_states {
-            let events = previous_states.get(id).map(|state| state.events_until(current_state)).unwrap_or_default();
+            let events =
+                previous_states.get(id).map(|state| state.events_for_change_to(current_state)).unwrap_or_default();
             if !events.is_empty()
                 && let Some(driver) = view.instances.get(id).and_then(|vm| drivers.for_instance(vm))
             {

@@ -28,7 +28,7 @@ use basalt_driver::Drivers;
 use basalt_migration::lease::Leases;
 use basalt_migration::lease::guard::{self, Guard};
 use basalt_migration::pause_lock::PauseLocks;
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::{Cluster, NodeId};
 use basalt_pools::Pools;
 use basalt_pools::health::PoolWatch;
@@ -52,12 +52,12 @@ use crate::announce::host_warnings::HostWarnings;
 use crate::announce::{self, HostCapabilities};
 use crate::ca_rotation::Credentials;
 use crate::diagnose::OvnConnections;
-use crate::level_guard::{self, LeasesFirst};
+use crate::level_guard::{self, LevelGuardedFailover};
 use crate::peer::client::PeerClient;
 use crate::peer::heartbeat;
 use crate::peer::standbys::PeerStandbys;
 use crate::peer::volumes::PeerVolumes;
-use crate::recover::keep::Records;
+use crate::recover::keep::RecordWriter;
 use crate::recover::serve::Recovery;
 
 /// Components that the tasks are built from.
@@ -167,8 +167,8 @@ async fn start_member(services: Services, identity: &NodeIdentity, credentials: 
         .tasks
         .spawner
         .spawn("ends of guests", guest_ends::publish(agent.subscribe_to_guest_exits(), services.tasks.events.clone()));
-    watch_pools(&services)?;
-    send_backups(&services)?;
+    start_pool_health_task(&services)?;
+    start_backup_tasks(&services)?;
     start_tasks(services, local_member, agent, metrics);
     Ok(())
 }
@@ -228,17 +228,17 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         standby_ages: Arc::new(standbys),
         clock: clock.clone(),
         // A round is a series of failover decisions by one leader.
-        round: Round::default(),
+        round: DecisionRound::default(),
         is_round_committed: false,
         attempts: Attempts::default(),
         takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
     };
-    // While the feature level is too low, `LeasesFirst` makes the controller grant leases, but decide no failovers.
-    ControllerStarter { cluster: cluster.clone(), supervisor }.spawn("failover", LeasesFirst(failover));
+    // While the feature level is too low, `LevelGuardedFailover` makes the controller grant leases, but decide no failovers.
+    ControllerStarter { cluster: cluster.clone(), supervisor }.spawn("failover", LevelGuardedFailover(failover));
     Ok(())
 }
 
-fn watch_pools(services: &Services) -> anyhow::Result<()> {
+fn start_pool_health_task(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, pool_space: space, supervisor, registry, .. } = services;
     let cluster = cluster.clone();
     let pools = pools.clone();
@@ -248,7 +248,7 @@ fn watch_pools(services: &Services) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn send_backups(services: &Services) -> anyhow::Result<()> {
+fn start_backup_tasks(services: &Services) -> anyhow::Result<()> {
     let Services { cluster, pools, backup_targets, clock, supervisor, registry, .. } = services;
     let cluster = cluster.clone();
     let pools = pools.clone();
@@ -264,7 +264,7 @@ fn send_backups(services: &Services) -> anyhow::Result<()> {
         describe: basalt_service::backup::index_of_backup,
     };
     let metrics_task =
-        sender.metrics.clone().follow_targets(sender.backup_targets.clone(), supervisor.shutdown().clone());
+        sender.metrics.clone().track_last_good_backups(sender.backup_targets.clone(), supervisor.shutdown().clone());
     supervisor.spawn("last good backups", OnPanic::Fatal, metrics_task);
     supervisor.spawn("scheduled backups", OnPanic::Fatal, sender.run(supervisor.shutdown().clone()));
     Ok(())
@@ -302,7 +302,7 @@ fn start_tasks(services: Services, local_member: NodeId, agent: Arc<Agent>, metr
             tokio::join!(overlay.run(shutdown.clone()), overlay.watch_health(&*cluster, shutdown));
         });
     }
-    let records = Records::new(local_member, cluster.clone(), pools.clone());
+    let records = RecordWriter::new(local_member, cluster.clone(), pools.clone());
     supervisor.spawn("records of volumes", OnPanic::Fatal, records.run(records_shutdown));
     supervisor.spawn("traffic", OnPanic::Fatal, basalt_agent::network::traffic::run(agent.clone()));
     supervisor.spawn("agent", OnPanic::Fatal, agent.clone().run());
@@ -323,7 +323,7 @@ fn start_controllers(services: &Services, metrics: LeaderMetrics) {
     let heartbeats = || heartbeats.clone();
     let clock = || clock.clone();
     // Carries the problems that the controller of logical networks finds to the controller that raises warnings.
-    let (findings_sender, findings_receiver) = watch::channel(network::Findings::new());
+    let (findings_sender, findings_receiver) = watch::channel(network::WarningMessages::new());
     let starter = ControllerStarter { cluster: cluster(), supervisor };
     let LeaderMetrics { scheduler, networks } = metrics;
     let placement = InstancePlacement {

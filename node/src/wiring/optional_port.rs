@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     /// Waits until the TCP port accepts connections if `open` is true, or until it refuses them if `open` is false.
-    async fn becomes(port: u16, open: bool) {
+    async fn wait_until_port_open_is(port: u16, open: bool) {
         let changed = async {
             while TcpStream::connect(("127.0.0.1", port)).await.is_ok() != open {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -128,12 +128,12 @@ mod tests {
         };
         let serving = basalt_runtime::spawn("metrics", serve(cluster.clone(), service, shutdown.clone()));
         configure_port(first);
-        becomes(first, true).await;
+        wait_until_port_open_is(first, true).await;
         configure_port(second);
-        becomes(second, true).await;
-        becomes(first, false).await;
+        wait_until_port_open_is(second, true).await;
+        wait_until_port_open_is(first, false).await;
         configure_port(0);
-        becomes(second, false).await;
+        wait_until_port_open_is(second, false).await;
         shutdown.cancel();
         serving.join().await.unwrap();
     }

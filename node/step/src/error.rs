@@ -188,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_size_is_named_once() {
+    fn the_message_names_an_invalid_key_only_once() {
         let refused = basalt_storage::Error::Invalid { object: "size".into(), why: "must be at least 5 bytes".into() };
         let refused = StepError::from(refused).with_device_name("root");
         assert_eq!(refused, StepError::Refused("device root: size: must be at least 5 bytes".into()));

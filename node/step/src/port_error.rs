@@ -41,7 +41,7 @@ pub fn from_step_error(error: StepError) -> PortError {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn what_is_missing_is_said_once() {
+    fn not_found_appears_only_once_in_the_message() {
         let missing = super::from_storage_error(basalt_storage::Error::NotFound { object: "volume v1".into() });
         assert_eq!(missing.to_string(), "volume v1 not found");
     }

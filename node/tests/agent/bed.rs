@@ -11,7 +11,7 @@ use basalt_agent::{Agent, Context, HostBoot, Networks, Samples};
 use basalt_driver::InstanceDriver;
 use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_migration::lease::guard::{self, Guard};
-use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
+use basalt_migration::vm_transport::{ConnectionPurpose, OutgoingMigrationId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::image::Image;
 use basalt_model::instance::{Engine, Intent, Phase, StopMode};
@@ -70,11 +70,11 @@ impl VolumeTransport for NoTransfers {
 
 #[async_trait::async_trait]
 impl VmTransport for NoTransfers {
-    async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
+    async fn hardware(&self, _: NodeId, _: OutgoingMigrationId) -> Result<Option<String>, StepError> {
         Ok(Some("pc-q35-0.1".into()))
     }
 
-    async fn describe(&self, _: NodeId, _: OutgoingId) -> Result<String, StepError> {
+    async fn describe(&self, _: NodeId, _: OutgoingMigrationId) -> Result<String, StepError> {
         Err("this test has no other member".into())
     }
 
@@ -82,7 +82,12 @@ impl VmTransport for NoTransfers {
         None
     }
 
-    async fn open(&self, _: NodeId, _: OutgoingId, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
+    async fn open(
+        &self,
+        _: NodeId,
+        _: OutgoingMigrationId,
+        _: ConnectionPurpose,
+    ) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
         panic!("this test has no other member")
     }
 }

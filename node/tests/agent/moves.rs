@@ -7,7 +7,7 @@ use std::time::Duration;
 use basalt_agent::Agent;
 use basalt_driver::fake::Op;
 use basalt_migration::source::vm;
-use basalt_migration::vm_transport::{Line, OutgoingId};
+use basalt_migration::vm_transport::{ConnectionPurpose, OutgoingMigrationId};
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Intent, Kind, LiveStage, MovePlan, Phase, Report};
 use basalt_model::volume::{Content, CustomVolume};
@@ -79,10 +79,10 @@ impl Node {
 
 /// Connects a VM's target member to its source.
 fn connect(agent: &Arc<Agent>, id: InstanceId) {
-    for line in [Line::Memory(Default::default()), Line::RootDisk] {
+    for line in [ConnectionPurpose::Memory(Default::default()), ConnectionPurpose::RootDisk] {
         vm::accept_connection(
             agent.for_migration(),
-            OutgoingId { id, target_epoch: THERE },
+            OutgoingMigrationId { id, target_epoch: THERE },
             line,
             Box::new(tokio::io::duplex(1).0),
         );
@@ -198,10 +198,10 @@ async fn a_vm_is_sent_once_each_disk_that_it_writes_to_is_connected() {
     node.propose(InstanceCommand::Place { id, node: ME, epoch: Epoch(1) });
     node.leave(id, None).await;
     connect(&agent, id);
-    let line = Line::from_name(&Line::Volume(0).name()).unwrap();
+    let line = ConnectionPurpose::from_name(&ConnectionPurpose::Volume(0).name()).unwrap();
     vm::accept_connection(
         agent.for_migration(),
-        OutgoingId { id, target_epoch: THERE },
+        OutgoingMigrationId { id, target_epoch: THERE },
         line,
         Box::new(tokio::io::duplex(1).0),
     );

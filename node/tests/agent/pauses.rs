@@ -14,7 +14,7 @@ use basalt_model::{Cluster, Command, Epoch, InstanceId, testing};
 use basalt_node::adapter::guests::NodeGuests;
 use basalt_port::{ExecRequest, Guests};
 use basalt_step::StepError;
-use basalt_transfer::volume::standby::{RoundRequest, RoundState};
+use basalt_transfer::volume::standby::{RoundRequest, RoundSnapshot};
 
 use crate::agent::bed::{ME, Node};
 use crate::agent::custom::{DATA, DISK, record, soon, vm_with_disk};
@@ -45,12 +45,12 @@ async fn a_group_is_not_captured_across_a_shutdown() {
         // The last pass must take until the shutdown below gets its turn, so this file keeps changing.
         std::fs::write(node.root(id).join("large"), vec![1; 16 << 20]).unwrap();
         let large = std::fs::File::open(node.root(id).join("large")).unwrap();
-        let mut wanted = [id.into(), data].map(|volume| (volume, RoundState::new_snapshot_id()));
+        let mut wanted = [id.into(), data].map(|volume| (volume, RoundSnapshot::new_snapshot_id()));
         wanted.sort();
         let capture = async {
             if is_standby_round {
                 let states = wanted
-                    .map(|(volume, state)| RoundState { volume, new_snapshot: state, standby_snapshots: Vec::new() })
+                    .map(|(volume, state)| RoundSnapshot { volume, new_snapshot: state, standby_snapshots: Vec::new() })
                     .into();
                 standby::take_round_snapshots(
                     &agent,
@@ -107,7 +107,11 @@ async fn a_vm_pauses_for_the_snapshot_of_a_detached_disk_that_it_holds() {
     let mut volumes = [id.into(), disk];
     volumes.sort();
     let states = volumes
-        .map(|volume| RoundState { volume, new_snapshot: RoundState::new_snapshot_id(), standby_snapshots: Vec::new() })
+        .map(|volume| RoundSnapshot {
+            volume,
+            new_snapshot: RoundSnapshot::new_snapshot_id(),
+            standby_snapshots: Vec::new(),
+        })
         .into();
     standby::take_round_snapshots(
         &agent,

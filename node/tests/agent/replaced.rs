@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use basalt_controller::failover::StandbyAges;
 use basalt_model::command::{FailoverCommand, InstanceCommand, SnapshotCommand};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::{CopyOf, Instance, Kind, Phase, Report, Spec, StopMode};
 use basalt_model::{Cluster, Command, Epoch, InstanceId, SnapshotId, SnapshotName, Timestamp, VolumeId, testing};
 use basalt_node::peer::client::PeerClient;
@@ -16,7 +16,7 @@ use basalt_node::peer::standbys::PeerStandbys;
 use basalt_runtime::Supervisor;
 use basalt_runtime::clock::Clock;
 use basalt_storage::Store;
-use basalt_transfer::{Freeze, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider};
+use basalt_transfer::{Refusal, Request, Sessions, SnapshotPolicy, TemporarySnapshots, VolumeExport, VolumeProvider};
 use uuid::Uuid;
 
 use crate::agent::bed::{ME, Node};
@@ -39,7 +39,7 @@ impl VolumeProvider for Exporter {
         }
         Ok(VolumeExport {
             store: self.store.clone(),
-            snapshot_policy: Freeze::Never,
+            snapshot_policy: SnapshotPolicy::Never,
             rate_limit: None,
             compress: false,
             lock: Box::new(()),
@@ -199,7 +199,7 @@ impl Pair {
     async fn take_over(&self) -> Result<(), String> {
         let id = self.id;
         let epoch = self.epoch();
-        let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: Round::default() };
+        let take_over = FailoverCommand::TakeOver { id, epoch, to: ME, round: DecisionRound::default() };
         for command in [FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: true }, take_over] {
             self.keeper.cluster.apply(&Command::Failover(command)).unwrap();
         }

@@ -6,7 +6,7 @@ use basalt_driver::State;
 use basalt_driver::fake::Op;
 use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Intent, MovePlan, Phase, Report};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::Content;
 use basalt_model::{Cluster, Command, Epoch, Generation, InstanceId, ProposeError, StateView, Timestamp, testing};
 use basalt_storage::NewVolume;
@@ -89,7 +89,7 @@ async fn a_copy_that_is_newer_than_the_one_in_use_stays() {
 
     node.start_agent();
     let Instance { project, name, spec, .. } = node.cluster.view().instances.get(&newer).unwrap().clone();
-    let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+    let plan = Box::new(MovePlan { placement_target: PlacementTarget::Any, project, name, spec });
     node.propose(InstanceCommand::Move { id: newer, to: Some(ME), plan, expected_generation: None });
     let why = node.until(|view| view.instances.get(&newer)?.pending.move_failure.clone()).await.to_string();
     assert!(why.contains("newer copy") && volume(node.dir.path(), newer), "{why}");

@@ -126,7 +126,7 @@ async fn a_restore_is_not_repeated_from_an_old_view() {
     std::fs::write(node.root(id).join("diary"), "later").unwrap();
     node.kill_agent().await;
     let before = node.cluster.read_count();
-    node.cluster.lag(Some(old));
+    node.cluster.set_outdated_view(Some(old));
     node.start_agent();
     // At its start, and for the restore.
     let asked = async {
@@ -135,7 +135,7 @@ async fn a_restore_is_not_repeated_from_an_old_view() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), asked).await.expect("a quorum is asked");
-    node.cluster.lag(None);
+    node.cluster.set_outdated_view(None);
     assert_eq!(std::fs::read_to_string(node.root(id).join("diary")).unwrap(), "later");
 }
 

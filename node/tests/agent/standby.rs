@@ -13,7 +13,9 @@ use basalt_model::snapshot::Stage;
 use basalt_model::{Cluster, Epoch, Timestamp, VolumeId};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{Content, NewVolume, Point, Progress, Selection, Store};
-use basalt_transfer::{Connection, FetchOptions, Link, LocalLink, StreamFormat, Target, TemporarySnapshots, fetch};
+use basalt_transfer::{
+    Connection, DestinationVolume, FetchOptions, Link, LocalLink, StreamFormat, TemporarySnapshots, fetch,
+};
 
 use crate::agent::bed::Node;
 use crate::agent::custom::soon;
@@ -61,7 +63,7 @@ async fn snapshots_are_taken_and_removed_while_a_copy_is_sent() {
         selection,
         rate_limit: Some(1000),
     };
-    let target = Target {
+    let target = DestinationVolume {
         store: &store,
         error_context: "pool",
         new_volume: &to,

@@ -6,7 +6,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{CopyOf, Intent, MovePlan, Origin, Phase, Spec, StopMode};
 use basalt_model::pool::PoolStatus;
 use basalt_model::snapshot::Stage;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{Cluster, Command, Epoch, InstanceId, InstanceName, PoolName, SnapshotId, Timestamp, testing};
 
 use crate::agent::bed::{ME, Node, pool};
@@ -142,7 +142,7 @@ async fn a_move_to_another_pool_takes_everything_and_leaves_nothing() {
     std::fs::write(node.root(id).join("diary"), "now").unwrap();
     let found = node.cluster.view().instances.get(&id).unwrap().clone();
     let plan = MovePlan {
-        placement_target: Target::Any,
+        placement_target: PlacementTarget::Any,
         project: found.project,
         name: InstanceName::new("c2").unwrap(),
         spec: Spec { devices: testing::root_disk("other"), ..found.spec },
@@ -182,7 +182,7 @@ async fn an_instance_moves_into_a_pool_that_was_made_a_moment_ago() {
     let id = node.create("c1");
     let found = node.until(|view| view.instances.get(&id).filter(|i| i.is_settled()).cloned()).await;
     let spec = Spec { devices: testing::root_disk("new"), ..found.spec };
-    let plan = MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec };
+    let plan = MovePlan { placement_target: PlacementTarget::Any, project: found.project, name: found.name, spec };
     node.cluster.apply(&pool("new")).unwrap();
     node.propose(InstanceCommand::Move { id, to: Some(ME), plan: Box::new(plan), expected_generation: None });
     let moved =

@@ -14,7 +14,7 @@ use basalt_driver::fake::{FakeDriver, FakeHost};
 use basalt_driver::{InstanceDriver, testing};
 use basalt_lxc::{LxcDriver, LxcOptions};
 use basalt_migration::lease::guard::{self, Guard};
-use basalt_migration::vm_transport::{Line, OutgoingId, VmTransport};
+use basalt_migration::vm_transport::{ConnectionPurpose, OutgoingMigrationId, VmTransport};
 use basalt_model::command::{InstanceCommand, PoolCommand};
 use basalt_model::instance::{Instance, Intent, Phase, StopMode};
 use basalt_model::{
@@ -64,11 +64,11 @@ impl VolumeTransport for NoTransfers {
 
 #[async_trait::async_trait]
 impl VmTransport for NoTransfers {
-    async fn hardware(&self, _: NodeId, _: OutgoingId) -> Result<Option<String>, StepError> {
+    async fn hardware(&self, _: NodeId, _: OutgoingMigrationId) -> Result<Option<String>, StepError> {
         Err("this test has no other member".into())
     }
 
-    async fn describe(&self, _: NodeId, _: OutgoingId) -> Result<String, StepError> {
+    async fn describe(&self, _: NodeId, _: OutgoingMigrationId) -> Result<String, StepError> {
         Err("this test has no other member".into())
     }
 
@@ -76,7 +76,12 @@ impl VmTransport for NoTransfers {
         None
     }
 
-    async fn open(&self, _: NodeId, _: OutgoingId, _: Line) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
+    async fn open(
+        &self,
+        _: NodeId,
+        _: OutgoingMigrationId,
+        _: ConnectionPurpose,
+    ) -> std::io::Result<Box<dyn basalt_driver::ByteStream>> {
         panic!("this test has no other member")
     }
 }

@@ -42,7 +42,7 @@ use basalt_model::InstanceId;
 
 use self::client::Client;
 
-pub use calls::{Access, HOST_PORT, accept};
+pub use calls::{GuestApiSettings, HOST_PORT, accept};
 pub use client::Transport;
 pub use error::Error;
 pub use keys::{Identity, Keys};
@@ -50,7 +50,7 @@ pub use port::{PortState, probe_port};
 pub use script::{SCRIPT_TIMEOUT, run_script, set_clock};
 pub use share::{
     METADATA, Mount, NamedInterface, Share, ShareError, Templates, find_agent_program, mark_templates_written,
-    read_access, write_access, write_mounts,
+    read_guest_api_access, write_access, write_mounts,
 };
 pub use state::{Address, Counters, Cpu, CpuSeconds, Disk, FileSystem, Interface, Memory, Metrics, Server, State};
 

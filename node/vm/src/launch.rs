@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     /// Runs `script` under the shell that keeps its status, and returns the failure that is reported.
-    async fn end_of(script: &str) -> Option<String> {
+    async fn failure_reason_of_script(script: &str) -> Option<String> {
         let directory = tempfile::tempdir().unwrap();
         let status = directory.path().join("status");
         let log = directory.path().join("log");
@@ -122,12 +122,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_of_a_program_is_reported() {
-        assert_eq!(end_of("echo fine >&2").await, None);
-        assert_eq!(end_of("exit 3").await.unwrap(), "QEMU failed with status 3");
-        assert!(end_of("kill -9 $$").await.unwrap().starts_with("QEMU was killed (signal 9)"));
-        assert!(end_of("kill -6 $$").await.unwrap().starts_with("QEMU was killed by signal 6"));
+        assert_eq!(failure_reason_of_script("echo fine >&2").await, None);
+        assert_eq!(failure_reason_of_script("exit 3").await.unwrap(), "QEMU failed with status 3");
+        assert!(failure_reason_of_script("kill -9 $$").await.unwrap().starts_with("QEMU was killed (signal 9)"));
+        assert!(failure_reason_of_script("kill -6 $$").await.unwrap().starts_with("QEMU was killed by signal 6"));
         assert_eq!(
-            end_of("echo no disk >&2; exit 1").await.unwrap(),
+            failure_reason_of_script("echo no disk >&2; exit 1").await.unwrap(),
             "QEMU failed with status 1. Its last output: no disk"
         );
         let nowhere = Path::new("/nonexistent");

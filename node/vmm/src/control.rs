@@ -15,7 +15,7 @@ use serde_json::{Value, to_value};
 use crate::jail::{self, Role};
 use crate::machine::Machine;
 use crate::memory::file::OverLimitError;
-use crate::protocol::{Cause, Failure, MAX_LINE, Request};
+use crate::protocol::{Cause, Failure, MAX_MESSAGE_BYTES, Request};
 
 /// Number of control threads. Three slow requests can run at once (sending memory, halting the guest's processors, and
 /// waiting for a disk), and a fourth thread is then still free to report the status.
@@ -59,7 +59,7 @@ fn read_request(client: &UnixStream) -> Result<(Request, Option<OwnedFd>)> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let count = recvmsg(client, &mut [IoSliceMut::new(&mut bytes)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        ensure!(count > 0 && line.len() < MAX_LINE, "the request is not a complete line");
+        ensure!(count > 0 && line.len() < MAX_MESSAGE_BYTES, "the request is not a complete line");
         line.extend(&bytes[..count]);
         if let Some(RecvAncillaryMessage::ScmRights(mut files)) = ancillary.drain().next() {
             file = files.next();

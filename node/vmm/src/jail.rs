@@ -43,7 +43,7 @@ pub(crate) fn enter(config: &Config) -> Result<()> {
         eprintln!("this kernel has no Landlock; the rest of the jail is in effect");
     }
     // The signal handler prints the number of the system call that seccomp has refused, and ends the process.
-    Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused)?)
+    Ok(vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::handle_refused_syscall)?)
 }
 
 fn change_root(config: &Config) -> Result<()> {

@@ -16,7 +16,7 @@ pub const MAX_INTERFACES: usize = 16;
 /// The maximum length of the kernel command line in bytes, which is the limit of Linux on x86-64.
 pub const MAX_COMMAND_LINE: usize = 2047;
 /// The longest request or answer in bytes.
-pub const MAX_LINE: usize = 1 << 20;
+pub const MAX_MESSAGE_BYTES: usize = 1 << 20;
 /// The subdirectory of [`Config::runtime_directory`] with the Unix sockets that carry the guest's vsock(7) connections.
 /// A connection that the guest opens goes to the socket `guest_<port>` there.
 pub const VSOCK_DIRECTORY: &str = "vsock";
@@ -281,7 +281,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_goes_on_where_it_loses_no_feature() {
+    fn a_guest_can_resume_only_on_a_host_with_all_its_cpu_features() {
         let cpu =
             |vendor: &str, bits| Processor { vendor: vendor.into(), features: [("CPUID 7.0:ebx".into(), bits)].into() };
         assert_eq!(cpu("a", 0b01).describe_missing_features(&cpu("a", 0b11)), None);

@@ -52,7 +52,7 @@ pub(crate) fn tune_allocator() {
 }
 
 /// Handles `SIGSYS`: names the system call that seccomp has refused, and ends the process.
-pub(crate) extern "C" fn refused(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
+pub(crate) extern "C" fn handle_refused_syscall(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     // SAFETY: the kernel passes a whole siginfo_t, in which `si_syscall` follows three ints, padding and a pointer.
     // These fields take the space of six ints.
     let number = unsafe { info.cast::<c_int>().add(6).read() };

@@ -54,7 +54,7 @@ impl ExpectedNetwork {
 
 /// Derives the expected configuration from the replicated state.
 pub fn expected_network(state: &ClusterState, network: &model::Network) -> ExpectedNetwork {
-    let topology_facts = topology::read(state);
+    let topology_facts = topology::read_logical_topology(state);
     let Some(net) = topology_facts.networks.iter().find(|net| net.number == network.ovn_number) else {
         return ExpectedNetwork::default();
     };

@@ -135,15 +135,15 @@ impl Row {
         key: impl Into<String>,
         value: impl Into<String>,
     ) -> &mut Self {
-        self.entry(column, key.into(), Atom::String(value.into()))
+        self.insert_map_entry(column, key.into(), Atom::String(value.into()))
     }
 
     /// Adds an entry with an integer value to a map column.
     pub fn put_integer_map_entry(&mut self, column: &'static str, key: impl Into<String>, value: i64) -> &mut Self {
-        self.entry(column, key.into(), Atom::Integer(value))
+        self.insert_map_entry(column, key.into(), Atom::Integer(value))
     }
 
-    fn entry(&mut self, column: &'static str, key: String, value: Atom) -> &mut Self {
+    fn insert_map_entry(&mut self, column: &'static str, key: String, value: Atom) -> &mut Self {
         self.check_kind(column, |kind| kind == Kind::Map);
         let column_value = self.columns.entry(column).or_insert_with(|| Value::Plain(Datum::Map(BTreeMap::new())));
         if let Value::Plain(Datum::Map(entries)) = column_value {

@@ -79,7 +79,7 @@ impl Northbound for LiveNorthbound {
             Some(tables) => Ok(Snapshot {
                 version: tables.generation(),
                 // The session numbers its successive connections to the database, which it calls links.
-                epoch: tables.link_number(),
+                link_number: tables.link_number(),
                 northd_release: northd_release(&tables),
                 tables: tables as Arc<dyn RowSource>,
             }),
@@ -95,7 +95,7 @@ impl Northbound for LiveNorthbound {
     }
 
     async fn transact(&self, snapshot: &Snapshot, operations: Vec<Operation>) -> Result<Vec<OpResult>, Error> {
-        self.session.transact_on_link(snapshot.epoch, operations).await
+        self.session.transact_on_link(snapshot.link_number, operations).await
     }
 
     async fn changed(&self, version: Option<u64>) {

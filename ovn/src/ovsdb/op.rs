@@ -166,7 +166,7 @@ impl Operation {
     }
 
     /// Fails the transaction unless the row has these values.
-    pub fn guard(table: impl Into<Name>, row: Uuid, columns: Row) -> Self {
+    pub fn require_values(table: impl Into<Name>, row: Uuid, columns: Row) -> Self {
         Operation::Wait {
             table: table.into(),
             where_: vec![Condition::has_uuid(row)],

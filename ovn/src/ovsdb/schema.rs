@@ -140,7 +140,7 @@ impl Column {
     }
 
     /// Whether the column holds at most one value. Updates then send its new value instead of a difference.
-    pub fn is_single(&self) -> bool {
+    pub fn holds_at_most_one_value(&self) -> bool {
         match &self.kind {
             Kind::Scalar(_) => true,
             Kind::Full { max, .. } => *max == Max::Number(1),
@@ -183,7 +183,7 @@ mod tests {
     fn columns_are_parsed() {
         let schema: Schema = serde_json::from_str(TEXT).unwrap();
         let default = |name| schema.column("T", name).unwrap().default_value();
-        let single = |name| schema.column("T", name).unwrap().is_single();
+        let single = |name| schema.column("T", name).unwrap().holds_at_most_one_value();
         assert_eq!(default("name"), "".into());
         assert_eq!(default("up"), Datum::empty());
         assert_eq!(default("number"), 0.into());

@@ -20,7 +20,7 @@ pub(super) struct Request {
     pub(super) body: Vec<u8>,
     /// A session numbers its successive links. The request may be sent only over the link with this number, or over any
     /// link if this is `None`.
-    pub(super) epoch: Option<u64>,
+    pub(super) link_number: Option<u64>,
     pub(super) state: RequestState,
     pub(super) reply: oneshot::Sender<Outcome>,
 }
@@ -86,7 +86,7 @@ impl Session {
         let (sender, reply) = oneshot::channel();
         let state = RequestState::new();
         let cancel_guard = CancelOnDrop(state.clone());
-        let request = Request { body, epoch: link_number, state, reply: sender };
+        let request = Request { body, link_number: link_number, state, reply: sender };
         let deadline = self.inner.shared.options.request_timeout;
         let outcome = match timeout(deadline, send_and_wait(&self.inner.queue, request, reply)).await {
             Ok(outcome) => outcome,

@@ -73,7 +73,7 @@ async fn run_link(
         Err(_) => return (format!("no connection within {:?}", shared.options.connect_timeout), None),
     };
     let mut link = Link::new(Arc::clone(shared), link_number);
-    let mut driver = Driver { shared, remote, epoch: link_number, handshake_deadline, up_since: None };
+    let mut driver = LinkDriver { shared, remote, link_number: link_number, handshake_deadline, up_since: None };
     let reason = driver.drive(stream, &mut link, queue).await;
     let uptime = driver.up_since.map(|since| since.elapsed());
     // Set the status to `Down` before `link.close` tells the callers that their requests are lost.
@@ -89,16 +89,16 @@ async fn run_link(
 }
 
 /// Performs the I/O of one link.
-struct Driver<'a> {
+struct LinkDriver<'a> {
     shared: &'a Arc<Shared>,
     remote: &'a Remote,
-    epoch: u64,
+    link_number: u64,
     /// When the handshake must be complete.
     handshake_deadline: Instant,
     up_since: Option<Instant>,
 }
 
-impl Driver<'_> {
+impl LinkDriver<'_> {
     /// Runs the link until it ends, and returns the reason.
     async fn drive(&mut self, stream: Box<dyn Stream>, link: &mut Link, queue: &mut mpsc::Receiver<Request>) -> String {
         let (mut reader, mut writer) = tokio::io::split(stream);
@@ -172,7 +172,11 @@ impl Driver<'_> {
             self.up_since = Some(Instant::now());
             let remote = self.remote.clone();
             info!(database = self.shared.options.database, %remote, version = schema.version, "connected");
-            self.shared.status.send_replace(Status::Up { remote, epoch: self.epoch, schema: Arc::clone(schema) });
+            self.shared.status.send_replace(Status::Up {
+                remote,
+                link_number: self.link_number,
+                schema: Arc::clone(schema),
+            });
         }
         Ok(())
     }

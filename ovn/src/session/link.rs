@@ -39,8 +39,8 @@ const SERVER_FEED: u64 = 0;
 pub(super) struct Link {
     /// The state that the session's handles share with its background task.
     shared: Arc<Shared>,
-    /// The number of this link within its session. It is unrelated to the epoch of an instance.
-    epoch: u64,
+    /// The number of this link within its session.
+    link_number: u64,
     pub(super) output: BytesMut,
     /// Total bytes put into `output`, and written from it.
     queued_bytes: u64,
@@ -52,7 +52,7 @@ pub(super) struct Link {
     /// Rows of `_Server.Database`; `None` until the reply.
     server_rows: Option<BTreeMap<Uuid, Row>>,
     /// Whether the handshake is complete.
-    serving: bool,
+    is_handshake_complete: bool,
 }
 
 struct ActiveFeed {
@@ -81,10 +81,10 @@ enum Pending {
 
 impl Link {
     /// Starts the handshake.
-    pub(super) fn new(shared: Arc<Shared>, epoch: u64) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, link_number: u64) -> Self {
         let mut link = Link {
             shared,
-            epoch,
+            link_number,
             output: BytesMut::new(),
             queued_bytes: 0,
             written_bytes: 0,
@@ -93,7 +93,7 @@ impl Link {
             feeds: BTreeMap::new(),
             schema: None,
             server_rows: None,
-            serving: false,
+            is_handshake_complete: false,
         };
         let database = link.shared.options.database.clone();
         link.request("get_schema", &[&database], Pending::Schema);
@@ -105,12 +105,12 @@ impl Link {
 
     /// Whether the handshake is complete, so that requests and monitors are served.
     pub(super) fn is_serving(&self) -> bool {
-        self.serving
+        self.is_handshake_complete
     }
 
     /// Whether another request can be taken.
     pub(super) fn has_capacity(&self) -> bool {
-        self.serving && self.pending.len() < MAX_IN_FLIGHT && self.output.len() < MAX_BACKLOG
+        self.is_handshake_complete && self.pending.len() < MAX_IN_FLIGHT && self.output.len() < MAX_BACKLOG
     }
 
     pub(super) fn schema(&self) -> Option<&Arc<Schema>> {
@@ -125,9 +125,9 @@ impl Link {
 
     /// Sends a caller's request.
     pub(super) fn push(&mut self, request: Request) {
-        let Request { body, epoch, state, reply } = request;
-        // A request with an epoch may only be sent on the link with that number.
-        if epoch.is_some_and(|required_epoch| required_epoch != self.epoch) {
+        let Request { body, link_number, state, reply } = request;
+        // A request with a link number may only be sent on the link with that number.
+        if link_number.is_some_and(|required_number| required_number != self.link_number) {
             let _ = reply.send(Outcome::NotSent("the connection it was planned for is closed".into()));
             return;
         }
@@ -221,13 +221,15 @@ impl Link {
 
     /// Completes the handshake once schema and server status are known, if the server is suitable.
     fn complete_handshake(&mut self) -> Result<(), String> {
-        let (Some(schema), Some(_), false) = (&self.schema, &self.server_rows, self.serving) else { return Ok(()) };
+        let (Some(schema), Some(_), false) = (&self.schema, &self.server_rows, self.is_handshake_complete) else {
+            return Ok(());
+        };
         let missing_columns = schema.missing_columns(&self.shared.options.required_columns);
         if !missing_columns.is_empty() {
             return Err(format!("its schema, version {}, is missing {}", schema.version, missing_columns.join(", ")));
         }
         self.check_server()?;
-        self.serving = true;
+        self.is_handshake_complete = true;
         self.shared.counters.established_links.fetch_add(1, Ordering::Relaxed);
         self.start_feeds();
         Ok(())
@@ -245,7 +247,7 @@ impl Link {
             Ok(text) => {
                 active_feed.method = method;
                 // A monitor is resumed if the server has sent only the changes since the feed's last transaction.
-                let is_resumed = feed.apply_initial_reply(method, &text, self.epoch)?;
+                let is_resumed = feed.apply_initial_reply(method, &text, self.link_number)?;
                 let counters = &self.shared.counters;
                 if is_resumed { &counters.resumed_loads } else { &counters.full_loads }.fetch_add(1, Ordering::Relaxed);
                 feed.notify_waiters();

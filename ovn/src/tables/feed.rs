@@ -195,7 +195,11 @@ fn layout(monitored_tables: &[MonitorTable], schema: &Schema) -> Layout {
             .filter(|name| monitored_table.columns.is_empty() || monitored_table.columns.contains(name))
             .filter_map(|name| {
                 let column = schema.column(&monitored_table.table, name)?;
-                Some(Column { name: name.clone(), default: column.default_value(), is_single: column.is_single() })
+                Some(Column {
+                    name: name.clone(),
+                    default: column.default_value(),
+                    is_single: column.holds_at_most_one_value(),
+                })
             })
             .collect();
         columns.sort_by(|a, b| a.name.cmp(&b.name));

@@ -35,12 +35,12 @@ use std::net::IpAddr;
 use basalt_model::AclKey;
 use basalt_model::acl::{Action, Direction};
 
-use super::facts::{AccessList, Facts, Network, Port, PortAcls};
+use super::facts::{AccessList, LogicalTopology, Network, Port, PortAcls};
 use super::sets;
 use crate::nb::{Rows, Table};
 
 /// Adds the rows of the network `net`. `facts` describes all logical networks, lists and address sets.
-pub(super) fn add(rows: &mut Rows, facts: &Facts, net: &Network) {
+pub(super) fn add(rows: &mut Rows, facts: &LogicalTopology, net: &Network) {
     let used_lists: BTreeSet<&AclKey> =
         net.ports.iter().filter_map(|p| p.acls.as_ref()).flat_map(|acls| &acls.lists).collect();
     if used_lists.is_empty() && !net.ports.iter().any(|port| port.acls.is_some()) {
@@ -69,7 +69,7 @@ fn router_port(net: &Network) -> String {
     format!("{}-ls-int-lsp-router", net.row_name_prefix())
 }
 
-fn add_port_group(rows: &mut Rows, facts: &Facts, net: &Network, list: &AccessList) {
+fn add_port_group(rows: &mut Rows, facts: &LogicalTopology, net: &Network, list: &AccessList) {
     let key = net.row_key(&format!("acl/{}", list.number));
     let name = group_name(list.number, net.number);
     rows.add(Table::PortGroup, key.as_str()).set_text("name", name.as_str());

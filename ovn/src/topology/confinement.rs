@@ -75,7 +75,7 @@ fn always_allowed(net: &Network) -> BTreeMap<String, String> {
         exceptions.insert("gateway6".to_owned(), condition);
     }
     for resolver in &net.resolvers {
-        let condition = format!("{}.dst == {resolver} && (udp.dst == 53 || tcp.dst == 53)", family(*resolver));
+        let condition = format!("{}.dst == {resolver} && (udp.dst == 53 || tcp.dst == 53)", ip_family_name(*resolver));
         exceptions.insert(format!("names-{resolver}"), condition);
     }
     // The ports that members publish on protected addresses.
@@ -83,13 +83,13 @@ fn always_allowed(net: &Network) -> BTreeMap<String, String> {
         let address = service.address;
         let transport = service.transport.as_str();
         let ports = format!("{} <= {transport}.dst <= {}", service.first_port, service.last_port);
-        let condition = format!("{}.dst == {address} && {transport} && {ports}", family(address));
+        let condition = format!("{}.dst == {address} && {transport} && {ports}", ip_family_name(address));
         exceptions.insert(format!("service-{address}-{transport}-{}", service.first_port), condition);
     }
     exceptions
 }
 
-fn family(address: IpAddr) -> &'static str {
+fn ip_family_name(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip4" } else { "ip6" }
 }
 
@@ -122,7 +122,7 @@ impl Group {
     fn add_destination_sets(&self, rows: &mut Rows, label: &str, subnets: &[IpNet]) -> String {
         let mut matches = Vec::new();
         for family_name in ["ip4", "ip6"] {
-            let family_subnets = subnets.iter().filter(|subnet| family(subnet.addr()) == family_name);
+            let family_subnets = subnets.iter().filter(|subnet| ip_family_name(subnet.addr()) == family_name);
             let addresses: Vec<String> = family_subnets.map(ToString::to_string).collect();
             if addresses.is_empty() {
                 continue;

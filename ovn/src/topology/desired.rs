@@ -6,7 +6,7 @@ use std::sync::Arc;
 use basalt_model::{StateView, Version};
 use uuid::Uuid;
 
-use super::{Facts, desired_rows, read};
+use super::{LogicalTopology, desired_rows, read_logical_topology};
 use crate::nb::Rows;
 use crate::northbound::Release;
 
@@ -25,7 +25,7 @@ struct Cached {
     /// The latest version of the replicated state for which `rows` are known to be correct.
     version: Version,
     /// The part of the state from which the rows were computed: logical networks, their ACLs and address sets.
-    facts: Facts,
+    facts: LogicalTopology,
     rows: Arc<Rows>,
 }
 
@@ -54,7 +54,7 @@ impl DesiredRowsCache {
         if let Some(rows) = self.cached_rows(view.version) {
             return rows;
         }
-        let mut facts = read(view);
+        let mut facts = read_logical_topology(view);
         if !self.allows_several_chassis {
             facts.keep_first_chassis();
         }

@@ -16,7 +16,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// All logical networks, and the access lists and address sets that they use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Facts {
+pub struct LogicalTopology {
     pub networks: Vec<Network>,
     pub access_lists: BTreeMap<AclKey, AccessList>,
     pub address_sets: BTreeMap<SetKey, AddressSet>,
@@ -195,7 +195,7 @@ pub struct Peering {
     pub subnets: Vec<IpNet>,
 }
 
-impl Facts {
+impl LogicalTopology {
     /// Keeps only the first chassis of each port: OVN before 22.06 does not understand a list of chassis.
     pub(super) fn keep_first_chassis(&mut self) {
         self.networks.iter_mut().flat_map(|net| &mut net.ports).for_each(|port| port.chassis.truncate(1));

@@ -1,4 +1,4 @@
-//! Reads logical networks from the replicated state into `Facts`, the input from which the northbound rows are
+//! Reads logical networks from the replicated state into `LogicalTopology`, the input from which the northbound rows are
 //! generated.
 
 // Reads ACLs, address sets, forwards, load balancers and peerings.
@@ -16,7 +16,7 @@ use basalt_model::member::{Duty, Member, Role};
 use basalt_model::network::{self as model, NetworkKind, listen, port, router_mac};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::facts::{Confinement, Facts, Ipv6Mode, Network, Port, UplinkConnection, gateway_priorities};
+use super::facts::{Confinement, Ipv6Mode, LogicalTopology, Network, Port, UplinkConnection, gateway_priorities};
 
 /// Duration of a DHCP lease, in seconds. An interface keeps its address as long as it exists, whatever this duration.
 const LEASE_SECONDS: u32 = 3600;
@@ -27,7 +27,7 @@ const FOR_IPV6: bool = false;
 
 /// Reads all logical networks. An interface is left out until it has a hardware address and all addresses that its
 /// network assigns.
-pub fn read(state: &ClusterState) -> Facts {
+pub fn read_logical_topology(state: &ClusterState) -> LogicalTopology {
     let chassis = gateway_chassis(state);
     // A network's `ovn_number` is a unique number that identifies it in the names of its northbound rows.
     let is_logical = |n: &&model::Network| n.kind == NetworkKind::Ovn && n.ovn_number > 0;
@@ -54,7 +54,7 @@ pub fn read(state: &ClusterState) -> Facts {
             net.confinement = confinement;
         }
     }
-    Facts {
+    LogicalTopology {
         networks: networks.into_values().collect(),
         access_lists: objects::access_lists(state),
         address_sets: objects::address_sets(state),
@@ -174,7 +174,7 @@ fn read_port(state: &ClusterState, port: &port::Port<'_>) -> Option<Port> {
         has_port_security: port.filter.filters_mac.unwrap_or(true),
         isolated: port.filter.isolated,
         rate_limits: port.rate_limits,
-        acls: objects::acls(port),
+        acls: objects::port_acls(port),
     })
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::nb::{Rows, Table, Value};
 use crate::ovsdb::value::Datum;
-use crate::topology::Facts;
+use crate::topology::LogicalTopology;
 
 /// Added by northd to the priority of an ACL.
 const ACL_PRIORITY_OFFSET: i64 = 1000;
@@ -31,7 +31,7 @@ struct Rule {
 impl Names {
     /// Derives names from the network configuration `facts` and its northbound rows. The caller fills in `ports`,
     /// because it knows which ports the user may see.
-    pub fn new(facts: &Facts, rows: &Rows) -> Self {
+    pub fn new(facts: &LogicalTopology, rows: &Rows) -> Self {
         let mut datapaths = BTreeMap::new();
         for net in &facts.networks {
             // A network has a logical router (`lr`), a switch for its guests (`ls-int`), and a switch that connects the
@@ -85,7 +85,7 @@ impl Names {
 ///  netN/acl-baseline/LABEL/DIRECTION              traffic that is always allowed
 ///  netN/isolated/rule                             port isolation
 /// ```
-fn rule_name(facts: &Facts, key: &str) -> Option<String> {
+fn rule_name(facts: &LogicalTopology, key: &str) -> Option<String> {
     let mut parts = key.split('/').skip(1);
     match (parts.next()?, parts.next()?, parts.next()) {
         ("acl", number, Some(direction)) => {

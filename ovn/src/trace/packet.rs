@@ -1,10 +1,10 @@
 //! Builds the packet that an instance's interface would send to an address, so that its path through a logical network
-//! can be traced. `Facts` describes all logical networks and their ports.
+//! can be traced. `LogicalTopology` describes all logical networks and their ports.
 
 use std::net::IpAddr;
 
 use super::{Packet, Payload};
-use crate::topology::Facts;
+use crate::topology::LogicalTopology;
 use crate::topology::facts::Network;
 
 /// Why no packet can be built.
@@ -18,7 +18,7 @@ pub enum PacketError {
 }
 
 /// The packet that the interface with this logical port would send.
-pub fn packet(facts: &Facts, port: &str, to: IpAddr, payload: Payload) -> Result<Packet, PacketError> {
+pub fn build_packet(facts: &LogicalTopology, port: &str, to: IpAddr, payload: Payload) -> Result<Packet, PacketError> {
     let network_and_port =
         facts.networks.iter().find_map(|net| Some((net, net.ports.iter().find(|p| p.name == port)?)));
     let not_ready_error =

@@ -19,7 +19,7 @@ struct Flow {
 
 /// Parses the output of `ovn-trace` up to the packet's outcome. If the packet is copied, as in a broadcast, the first
 /// copy that reaches a destination determines the outcome.
-pub fn read(text: &str, names: &Names) -> PacketPath {
+pub fn parse_output(text: &str, names: &Names) -> PacketPath {
     let mut reader = Reader {
         names,
         datapath: String::new(),
@@ -268,7 +268,7 @@ multicast(dp="ext", mcgroup="_MC_unknown")
          9. ls_out_apply_port_sec (northd.c:5777): 1, priority 0, uuid 9e1ac7bb
             output;
             /* output to "b", type "localnet" */"#;
-        let path = read(text, &names());
+        let path = parse_output(text, &names());
         let steps: Vec<_> = path.steps.iter().map(|s| format!("{}: {}", s.datapath, s.description)).collect();
         let expected = [
             "ls: comes in from eth0 of c3",
@@ -284,12 +284,14 @@ multicast(dp="ext", mcgroup="_MC_unknown")
     #[test]
     fn the_last_flow_dropped_a_packet_without_destination() {
         let spoofed = "ingress(dp=\"ls\", inport=\"p3\")\n 1. ls_in_apply_port_sec (northd.c:8435): reg0[15] == 1, priority 50, uuid f11aa74c\n    drop;";
-        let PacketOutcome::Dropped { by } = read(spoofed, &names()).outcome else { panic!() };
+        let PacketOutcome::Dropped { by } = parse_output(spoofed, &names()).outcome else { panic!() };
         assert!(by.contains("port security"), "{by}");
         // With logging enabled, `ovn-trace` does not print `drop`.
         let logged = "ingress(dp=\"ls\", inport=\"p3\")\n 8. ls_in_acl (northd.c:1): x, priority 1500, uuid f11aa74c\n    log(name=\"x\");\nLOG: ACL name=x\n----";
-        let PacketOutcome::Dropped { by } = read(logged, &names()).outcome else { panic!() };
+        let PacketOutcome::Dropped { by } = parse_output(logged, &names()).outcome else { panic!() };
         assert!(by.contains("ls_in_acl: x (priority 1500)"), "{by}");
-        assert!(matches!(read("", &names()).outcome, PacketOutcome::Dropped { by } if by.contains("does not know")));
+        assert!(
+            matches!(parse_output("", &names()).outcome, PacketOutcome::Dropped { by } if by.contains("does not know"))
+        );
     }
 }

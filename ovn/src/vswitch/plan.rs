@@ -158,7 +158,7 @@ pub(super) fn set_mapping(tables: &Tables, uplink: &str, bridge: Option<&str>) -
     let new_values = BTreeMap::from([(MAPPINGS_KEY.to_owned(), Some(text).filter(|t| !t.is_empty()))]);
     // The new value is derived from the old one, so the transaction must fail if that has changed meanwhile.
     let expected_columns = row.get("external_ids").map(|ids| Row::from([("external_ids".into(), ids.clone())]));
-    let mut operations = vec![Operation::guard("Open_vSwitch", id, expected_columns.unwrap_or_default())];
+    let mut operations = vec![Operation::require_values("Open_vSwitch", id, expected_columns.unwrap_or_default())];
     operations.extend(set_external_ids(tables, &new_values)?);
     Ok(operations)
 }

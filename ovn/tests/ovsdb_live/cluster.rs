@@ -65,13 +65,13 @@ async fn only_the_leader_is_used_and_followed() {
     .await;
 
     // The leader is killed; another one takes over.
-    let epoch = monitor.snapshot().unwrap().link_number();
+    let link_number = monitor.snapshot().unwrap().link_number();
     let servers_id = status(&servers[2]);
     assert!(servers_id.contains("Role: leader"));
     let began = Instant::now();
     servers[2].kill();
     let tables =
-        monitor.wait_for(30 * SECOND, |t| (t.link_number() > epoch).then(|| t.clone())).await.unwrap().unwrap();
+        monitor.wait_for(30 * SECOND, |t| (t.link_number() > link_number).then(|| t.clone())).await.unwrap().unwrap();
     eprintln!("connected to the new leader {:?} after the old one was killed", began.elapsed());
     assert_eq!(tables.table("Logical_Switch").len(), 2);
     let leader = servers[..2].iter().find(|s| is_leader(s)).unwrap();

@@ -156,21 +156,21 @@ async fn a_reconnect_reads_only_what_changed() {
     let mut resumed = 0;
     for restart in [false, true] {
         let before = through.traffic_counts();
-        let epoch = monitor.snapshot().unwrap().link_number();
+        let link_number = monitor.snapshot().unwrap().link_number();
         proxy.cut();
         let name = format!("new-{restart}");
         direct.transact(vec![insert(&name)]).await.unwrap();
         let renamed = [("name".into(), format!("renamed-{restart}").into())].into();
         let renamed = Operation::update("Logical_Switch", known, renamed);
         direct.transact(vec![renamed]).await.unwrap();
-        assert!(monitor.current_tables().is_none() || monitor.snapshot().unwrap().link_number() == epoch);
+        assert!(monitor.current_tables().is_none() || monitor.snapshot().unwrap().link_number() == link_number);
         if restart {
             server.kill();
             server.start().await;
         }
         proxy.restore();
         let found = monitor
-            .wait_for(10 * SECOND, |tables| (tables.link_number() > epoch).then(|| tables.clone()))
+            .wait_for(10 * SECOND, |tables| (tables.link_number() > link_number).then(|| tables.clone()))
             .await
             .unwrap()
             .unwrap();
@@ -212,8 +212,9 @@ async fn a_server_without_history_causes_a_full_reload() {
         ],
     );
     server.start().await;
-    let epoch = first.link_number();
-    let later = monitor.wait_for(5 * SECOND, |t| (t.link_number() > epoch).then(|| t.clone())).await.unwrap().unwrap();
+    let link_number = first.link_number();
+    let later =
+        monitor.wait_for(5 * SECOND, |t| (t.link_number() > link_number).then(|| t.clone())).await.unwrap().unwrap();
     assert_eq!(later.table("Logical_Switch").len(), 1);
     assert!(later.find("Logical_Switch", "name", &"b".into()).is_some());
     assert_eq!(first.table("Logical_Switch").len(), 1, "an earlier snapshot does not change");

@@ -64,7 +64,7 @@ async fn transactions_succeed_or_explain_why_not() {
         "{text}"
     );
     assert!(text.contains("nome"), "{text}");
-    let guard = Operation::guard("Logical_Switch", switch, row(&[("name", "other".into())]));
+    let guard = Operation::require_values("Logical_Switch", switch, row(&[("name", "other".into())]));
     let error = session.transact(vec![guard, insert("x")]).await.unwrap_err();
     assert!(error.is_conflict(), "{error}");
     let (refusal, _) = refused(vec![insert("x"), Operation::Abort]).await;

@@ -9,7 +9,7 @@ use basalt_model::network::balance::{HealthCheck, Transport};
 use basalt_model::{AclKey, AclName, InProject, Mac, NetworkKey, NetworkName, PeerName, SetKey, SetName};
 use basalt_ovn::nb::{Rows, Value};
 use basalt_ovn::topology::facts::{
-    self, AccessList, AccessRule, AddressSet, Facts, Ipv6Mode, Listener, Network, Peering, Port, PortAcls,
+    self, AccessList, AccessRule, AddressSet, Ipv6Mode, Listener, LogicalTopology, Network, Peering, Port, PortAcls,
     UplinkConnection,
 };
 use proptest::prelude::*;
@@ -166,14 +166,14 @@ fn network(number: u8) -> impl Strategy<Value = Network> {
     )
 }
 
-pub(crate) fn facts() -> impl Strategy<Value = Facts> {
+pub(crate) fn facts() -> impl Strategy<Value = LogicalTopology> {
     let some = |number| proptest::option::weighted(0.7, network(number));
     (some(1), some(2), some(3), any::<bool>()).prop_map(|(a, b, c, logged)| {
         let mut networks: Vec<Network> = [a, b, c].into_iter().flatten().collect();
         if let [first, second, ..] = networks.as_mut_slice() {
             (first.peers, second.peers) = (vec![peering(second)], vec![peering(first)]);
         }
-        Facts { networks, access_lists: lists(logged), address_sets: sets(logged) }
+        LogicalTopology { networks, access_lists: lists(logged), address_sets: sets(logged) }
     })
 }
 
@@ -197,7 +197,7 @@ pub(crate) fn instance(net: u8, n: u8) -> Port {
 }
 
 /// A network that uses most features.
-pub(crate) fn example() -> Facts {
+pub(crate) fn example() -> LogicalTopology {
     let mut router = instance(7, 3);
     router.isolated = true;
     router.rate_limits = Rates { ingress: Some(10_000_000), egress: Some(20_000_000_000), priority: None };
@@ -229,7 +229,7 @@ pub(crate) fn example() -> Facts {
         peers: Vec::new(),
         confinement: facts::Confinement::default(),
     };
-    Facts { networks: vec![network], ..Facts::default() }
+    LogicalTopology { networks: vec![network], ..LogicalTopology::default() }
 }
 
 /// The rows as readable text.

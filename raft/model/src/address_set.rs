@@ -164,7 +164,7 @@ fn put(state: &mut ClusterState, set: &AddressSet, expect: Expect) -> Outcome {
 /// Returns the set, if no rule refers to it.
 fn find_unused(state: &ClusterState, id: &SetKey) -> Result<AddressSet, Rejected> {
     let set = state.address_sets.get(id).cloned().ok_or_else(|| not_found(OBJECT_TYPE, &id.name))?;
-    match state.address_set_user_urls(id).into_iter().next() {
+    match state.urls_of_acls_using_set(id).into_iter().next() {
         Some(referrer_url) => Err(Rejected::Taken(format!("{OBJECT_TYPE} {} is used by {referrer_url}", id.name))),
         None => Ok(set),
     }
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_named() {
+    fn the_error_names_the_invalid_address() {
         for (addresses, field) in [
             (&["192.0.2.300"][..], "addresses[0]"),
             (&["192.0.2.1", "192.0.2.1-192.0.2.9"], "addresses[1]"),

@@ -54,12 +54,12 @@ pub struct BackupTarget {
     /// Result of the last trial restore from this target.
     #[serde(default)]
     #[serde(rename = "verified")]
-    pub last_trial_restore: Option<Verified>,
+    pub last_trial_restore: Option<TrialRestoreResult>,
 }
 
 /// Result of a trial restore, which restores a backup into a temporary instance or volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verified {
+pub struct TrialRestoreResult {
     /// End time of the trial restore.
     #[serde(rename = "at")]
     pub ended_at: Timestamp,
@@ -81,14 +81,14 @@ pub struct Series {
     pub running_backup_id: Option<SnapshotId>,
     /// The last finished attempt.
     #[serde(rename = "last")]
-    pub last_attempt: Option<Run>,
+    pub last_attempt: Option<BackupAttempt>,
     /// Time of the last successful backup.
     #[serde(rename = "newest")]
     pub last_success_at: Timestamp,
     /// From feature level 10: the last trial restore of one of its backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trial")]
-    pub last_trial_restore: Option<Verified>,
+    pub last_trial_restore: Option<TrialRestoreResult>,
     /// From feature level 10: end time of the last successful trial restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "verified_at")]
@@ -96,7 +96,7 @@ pub struct Series {
     /// From feature level 11: result of the last check of the target by the volume's owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "contents")]
-    pub checked_contents: Option<Contents>,
+    pub checked_contents: Option<CheckedContents>,
 }
 
 impl Series {
@@ -114,7 +114,7 @@ impl Series {
     }
 
     /// Returns the result of the last check, unless a later backup has outdated it.
-    pub fn current_checked_contents(&self) -> Option<Contents> {
+    pub fn current_checked_contents(&self) -> Option<CheckedContents> {
         self.checked_contents.filter(|contents| contents.as_of_backup_at == self.last_success_at)
     }
 
@@ -129,7 +129,7 @@ impl Series {
 
 /// State of a series as found in the target. Damaged or deleted backups can be detected only there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contents {
+pub struct CheckedContents {
     /// The value of [`Series::last_success_at`] when the target was read. A later backup makes this record outdated.
     #[serde(rename = "newest")]
     pub as_of_backup_at: Timestamp,
@@ -143,7 +143,7 @@ pub struct Contents {
 
 /// A finished backup attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
+pub struct BackupAttempt {
     pub id: SnapshotId,
     /// End time of the attempt.
     #[serde(rename = "at")]
@@ -228,7 +228,7 @@ impl ClusterState {
     }
 
     /// Whether a backup is being sent to a target. Such a backup is hidden from users.
-    pub fn is_in_transit_to_target(&self, backup: &Backup) -> bool {
+    pub fn is_being_sent_to_backup_target(&self, backup: &Backup) -> bool {
         let key = (backup.volume, backup.id);
         // The backup of a storage volume may be part of an instance's backup. It is then tracked in the series of the
         // instance's root volume.
@@ -256,7 +256,7 @@ impl ClusterState {
 
     /// Returns the failed trial restores from a target. A failure is listed until a later trial restore of the same
     /// series succeeds.
-    pub fn failed_trials<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a Verified> {
+    pub fn failed_trial_restores<'a>(&'a self, target: &'a BackupTarget) -> Vec<&'a TrialRestoreResult> {
         let series = self.backup_series.iter().filter(|((_, target_name), _)| *target_name == target.name);
         let trials = series.filter_map(|(_, series)| series.last_trial_restore.as_ref());
         let earlier_trials = trials.filter(|trial| Some(*trial) != target.last_trial_restore.as_ref());
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_has_a_place() {
+    fn a_target_needs_a_valid_path_or_bucket() {
         let s3 = [("s3.endpoint", "https://s3.example.org"), ("s3.bucket", "b")];
         for (kind, config) in
             [(BackupTargetKind::Dir, &[("path", "/srv/b"), ("keep.daily", "3")][..]), (BackupTargetKind::S3, &s3)]

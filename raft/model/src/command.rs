@@ -124,10 +124,10 @@ impl Command {
     /// Whether the command frees disk space, or is a step that must complete before something can be removed, such as
     /// an owner's report or `Forget`, its confirmation of a deletion. If the disk of the Raft log is full, only such
     /// commands are accepted.
-    pub fn frees_space(&self) -> bool {
+    pub fn is_allowed_on_full_disk(&self) -> bool {
         use crate::instance::Intent;
         if let Command::Access(command) = self {
-            return command.frees_space();
+            return command.is_allowed_on_full_disk();
         }
         matches!(
             self,
@@ -194,11 +194,11 @@ mod tests {
         };
         let forget = InstanceCommand::Forget { id, epoch: crate::Epoch(1) };
         for step in [run(Intent::Stopped), run(Intent::Deleted), forget] {
-            assert!(Command::Instance(step).frees_space());
+            assert!(Command::Instance(step).is_allowed_on_full_disk());
         }
         let create = InstanceCommand::Create(Box::new(testing::instance("c1")));
         for other in [run(Intent::Running), create] {
-            assert!(!Command::Instance(other).frees_space());
+            assert!(!Command::Instance(other).is_allowed_on_full_disk());
         }
     }
 }

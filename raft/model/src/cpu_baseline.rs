@@ -8,7 +8,7 @@ use crate::keys::group::{CPU_BASELINE, CPU_BASELINE_FLAGS};
 use crate::keys::instance::HARDWARE_NESTED;
 use crate::keys::member::SCHEDULER_INSTANCE;
 use crate::member::{Group, Member};
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::{ClusterState, restriction};
 
 impl ClusterState {
@@ -38,8 +38,8 @@ impl ClusterState {
             CPU_BASELINE.text(&group.config).is_some() || CPU_BASELINE_FLAGS.text(&group.config).is_some()
         };
         match &instance.placement_target {
-            Target::Group(name) => self.cluster_groups.get(name),
-            Target::Any | Target::Member(_) => {
+            PlacementTarget::Group(name) => self.cluster_groups.get(name),
+            PlacementTarget::Any | PlacementTarget::Member(_) => {
                 owner.groups.iter().filter_map(|name| self.cluster_groups.get(name)).find(defines_cpu)
             }
         }
@@ -76,7 +76,7 @@ mod tests {
         CpuModel { vendor: vendor.into(), address_bits, features: features.split(' ').map(str::to_owned).collect() }
     }
 
-    fn fast() -> GroupName {
+    fn fast_group_name() -> GroupName {
         GroupName::new("fast").unwrap()
     }
 
@@ -93,24 +93,29 @@ mod tests {
         ];
         for (id, cpu) in (1..).zip(cpus) {
             let mut member = testing::member(NodeId(id), &format!("node{id}"));
-            member.groups.extend((id <= 2).then(fast));
+            member.groups.extend((id <= 2).then(fast_group_name));
             member.announced.vm_capabilities = Some(VmCapabilities { supports_nesting: id <= 2, huge_page_bytes: 0 });
             member.announced.best_vm_cpu = cpu;
             state.members.insert(member.id, member);
         }
-        state.cluster_groups.insert(fast(), Group { name: fast(), description: String::new(), config: Config::new() });
+        state.cluster_groups.insert(
+            fast_group_name(),
+            Group { name: fast_group_name(), description: String::new(), config: Config::new() },
+        );
         let placement = Placement::On { node: NodeId(1), epoch: Epoch(1) };
         (state, Instance { placement, ..testing::instance("v1") })
     }
 
     #[test]
-    fn a_vm_gets_what_all_members_that_may_take_it_have() {
+    fn a_vm_gets_the_cpu_features_common_to_its_possible_targets() {
         let (mut state, vm) = cluster();
         let common_to_all = Some(cpu("AMD", 43, "aes avx"));
         let newer = Some(cpu("AMD", 48, "aes avx avx512f svm"));
         assert_eq!(state.cpu_baseline(&vm), Baseline { common_cpu: common_to_all, ..Baseline::default() });
         assert_eq!(
-            state.cpu_baseline(&Instance { placement_target: Target::Group(fast()), ..vm.clone() }).common_cpu,
+            state
+                .cpu_baseline(&Instance { placement_target: PlacementTarget::Group(fast_group_name()), ..vm.clone() })
+                .common_cpu,
             newer
         );
         let mut nested = vm.clone();
@@ -128,10 +133,12 @@ mod tests {
         let (mut state, vm) = cluster();
         let mut baseline_with_group_key = |key: &str, value: &str| {
             let config = map(&[(key, value)]);
-            state.cluster_groups.insert(fast(), Group { name: fast(), description: String::new(), config });
+            state
+                .cluster_groups
+                .insert(fast_group_name(), Group { name: fast_group_name(), description: String::new(), config });
             state.cpu_baseline(&vm)
         };
-        let named = Baseline { group: Some(fast()), model: Some("EPYC".into()), ..Baseline::default() };
+        let named = Baseline { group: Some(fast_group_name()), model: Some("EPYC".into()), ..Baseline::default() };
         assert_eq!(baseline_with_group_key(CPU_BASELINE.name(), "EPYC"), named);
         let flagged = baseline_with_group_key(CPU_BASELINE_FLAGS.name(), "+aes, -AVX");
         assert_eq!(flagged.flags, [("aes".to_owned(), true), ("avx".to_owned(), false)].into());

@@ -32,7 +32,7 @@ pub use passthrough::{GpuFilter, Passthrough, UsbFilter};
 pub use proxy::{Endpoint, Ports, Proxy, Side, Socket};
 pub use reference::Reference;
 pub use unix::{DeviceFile, FileKind};
-pub use volume::{VolumeDisk, is_volume, set_volume};
+pub use volume::{VolumeDisk, refers_to_volume, set_volume};
 
 use basalt_schema::engine::{Ability, Engine};
 use basalt_schema::keys::{self, Entry, InvalidKey, OptionalKey};
@@ -119,7 +119,7 @@ impl Device {
     }
 
     /// Returns the lowest feature level at which all members know such devices.
-    fn since(&self) -> u32 {
+    fn minimum_feature_level(&self) -> u32 {
         match self {
             Device::Volume(_) => LEVEL_9,
             Device::Drive(drive) if drive.is_for_cloud_init() => LEVEL_9,
@@ -265,11 +265,11 @@ pub fn validate(device_config: &Properties, old_config: Option<&Properties>, lev
             return Err(mistake);
         }
     }
-    if bus_since(device_config) > level {
+    if bus_feature_level(device_config) > level {
         let why = "some members run a release that does not know this value: upgrade them first";
         return Err(key_error(keys::disk::IO_BUS.name(), why));
     }
-    if device.since() > level {
+    if device.minimum_feature_level() > level {
         Err(key_error("type", "some members run a release that does not know such a device: upgrade them first"))
     } else {
         Ok(device)
@@ -296,7 +296,7 @@ pub fn boot_priority(device_config: &Properties) -> Option<u32> {
 }
 
 /// Returns the lowest feature level at which all members know the bus of a disk or an interface.
-fn bus_since(device_config: &Properties) -> u32 {
+fn bus_feature_level(device_config: &Properties) -> u32 {
     let is_legacy_bus = DiskIo::of(device_config).bus == DiskBus::Sata
         || matches!(NicBus::of(device_config), NicBus::E1000 | NicBus::E1000e);
     if is_legacy_bus { LEVEL_9 } else { 0 }
@@ -307,7 +307,11 @@ pub fn required_feature_level(devices: &BTreeMap<String, Properties>) -> u32 {
     let level_of = |device_config: &Properties| {
         let kind = DeviceType::of(device_config).ok()?;
         let key_level = device_config.keys().filter_map(|key| Some(kind.entry(key)?.since_level)).max();
-        key_level.max(parse(device_config).ok().map(|device| device.since().max(bus_since(device_config))))
+        key_level.max(
+            parse(device_config)
+                .ok()
+                .map(|device| device.minimum_feature_level().max(bus_feature_level(device_config))),
+        )
     };
     devices.values().filter_map(level_of).max().unwrap_or_default()
 }

@@ -15,7 +15,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::{NodeId, Timestamp, keys};
 
 /// Instance configuration key that shows clients the member from which the instance was evacuated.
@@ -82,7 +82,7 @@ pub struct Evacuation {
     pub origin_member: NodeId,
     /// The member or cluster group, if any, that the user had chosen for the instance before the evacuation.
     #[serde(rename = "target")]
-    pub original_placement_target: Target,
+    pub original_placement_target: PlacementTarget,
     /// Whether to start the instance at the end.
     #[serde(rename = "starts")]
     pub starts_afterwards: bool,

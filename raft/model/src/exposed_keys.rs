@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::keys::cluster::{NETWORK_OVN_CA_CERT, NETWORK_OVN_CLIENT_CERT, NETWORK_OVN_CLIENT_KEY};
 use crate::secrets::ShownCertificate;
-use crate::warning::{Cause, Kind};
+use crate::warning::{Kind, WarningKey};
 use crate::{ClusterState, pem};
 
 /// Keys of the cluster's configuration whose values are certificates.
@@ -55,8 +55,8 @@ pub(crate) fn remove_private_keys(state: &mut ClusterState) {
 }
 
 /// Adds a warning for each exposed key that is still in use. `problems` maps the kind and subject of each warning (its
-/// `Cause`) to its message.
-pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+/// `WarningKey`) to its message.
+pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     for (certificate, key) in &state.secrets.exposed_keys {
         if key.is_empty() || *key != key_identifier(state, *certificate) {
             continue;
@@ -83,7 +83,10 @@ pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<Cause, 
                 ),
             ),
         };
-        problems.insert(Cause { kind: Kind::ExposedKey, project: None, entity: entity.to_owned(), node: None }, advice);
+        problems.insert(
+            WarningKey { kind: Kind::ExposedKey, project: None, entity: entity.to_owned(), node: None },
+            advice,
+        );
     }
 }
 
@@ -101,33 +104,33 @@ mod tests {
         format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n")
     }
 
-    fn set(state: &mut ClusterState, certificate: &str, key: &str) {
+    fn set_api_certificate(state: &mut ClusterState, certificate: &str, key: &str) {
         let set = ClusterCommand::SetApiCertificate { certificate: certificate.into(), key: key.into() };
         state.apply(&Command::Cluster(set)).unwrap();
     }
 
-    fn warned(state: &ClusterState) -> Vec<String> {
+    fn entities_with_exposed_key_warning(state: &ClusterState) -> Vec<String> {
         let all = find_problems(state, &[], Timestamp(1)).into_keys();
         all.filter(|cause| cause.kind == Kind::ExposedKey).map(|cause| cause.entity).collect()
     }
 
     #[test]
-    fn stored_keys_go_with_the_upgrade_and_warn_until_they_are_replaced() {
+    fn the_upgrade_removes_exposed_keys_and_warns_until_they_are_replaced() {
         let mut state = ClusterState { feature_level: LEVEL_10, ..ClusterState::default() };
         // The bodies of the keys are "OLD" and "NEW" in Base64.
         let key_and_certificate = key("T0xE") + CERTIFICATE;
-        set(&mut state, &key_and_certificate, &key_and_certificate);
+        set_api_certificate(&mut state, &key_and_certificate, &key_and_certificate);
         state.config.insert(NETWORK_OVN_CA_CERT.name().into(), key_and_certificate.clone());
         assert_eq!(state.secrets.api_certificate, key_and_certificate, "members of release 0.1.0 store the same");
 
         state.apply(&Command::Cluster(ClusterCommand::RaiseFeatureLevel { level: LEVEL_11 })).unwrap();
         assert_eq!(state.secrets.api_certificate, CERTIFICATE);
         assert_eq!(state.config[NETWORK_OVN_CA_CERT.name()], CERTIFICATE);
-        assert_eq!(warned(&state), ["/1.0/cluster/certificate", NETWORK_OVN_CA_CERT.name()]);
+        assert_eq!(entities_with_exposed_key_warning(&state), ["/1.0/cluster/certificate", NETWORK_OVN_CA_CERT.name()]);
         state.config.clear();
-        set(&mut state, CERTIFICATE, &key("T0xE"));
-        assert_eq!(warned(&state), ["/1.0/cluster/certificate"], "it is the same key");
-        set(&mut state, CERTIFICATE, &key("TkVX"));
-        assert!(warned(&state).is_empty());
+        set_api_certificate(&mut state, CERTIFICATE, &key("T0xE"));
+        assert_eq!(entities_with_exposed_key_warning(&state), ["/1.0/cluster/certificate"], "it is the same key");
+        set_api_certificate(&mut state, CERTIFICATE, &key("TkVX"));
+        assert!(entities_with_exposed_key_warning(&state).is_empty());
     }
 }

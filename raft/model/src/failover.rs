@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::instance::{Instance, Intent};
 use crate::level::{LEVEL_10, LEVEL_11};
-use crate::member::voting::has_three_voters;
+use crate::member::voting::has_three_eligible_voters;
 use crate::volume::Content;
-use crate::warning::{Cause, Kind, Status};
+use crate::warning::{Kind, Status, WarningKey};
 use crate::{ClusterState, Epoch, InstanceId, NodeId, Timestamp, VolumeId, keys};
 
 /// A standby copy is too old for an automatic failover after this many replication intervals plus `COPY_GRACE`.
@@ -35,7 +35,7 @@ pub const NEEDS_THIRD_MEMBER: &str = "it needs a third member that can vote: add
 /// round whenever the outcome of a decision is unknown, so that decisions still in transit are refused. These rounds
 /// are unrelated to those of a precopy or of standby copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub struct Round {
+pub struct DecisionRound {
     /// The Raft term of the leader.
     pub term: u64,
     pub number: u64,
@@ -46,7 +46,7 @@ pub struct Round {
 #[serde(default)]
 pub struct Failover {
     /// Only decisions of this round are executed.
-    pub round: Round,
+    pub round: DecisionRound,
     /// Longest lease that any leader may have granted before this round or grants now, in milliseconds.
     #[serde(rename = "lease_ms")]
     pub max_lease_ms: u64,
@@ -98,7 +98,7 @@ impl ClusterState {
         if let Some(why) = self.takeover_blocker(instance) {
             return Some(why);
         }
-        if !has_three_voters(self) {
+        if !has_three_eligible_voters(self) {
             return Some(NEEDS_THIRD_MEMBER.to_owned());
         }
         let mut candidates = self.takeover_candidates(instance);
@@ -112,7 +112,7 @@ impl ClusterState {
 
     /// Whether a member has reported that its standby copy is older than [`Self::max_standby_copy_age`].
     fn has_outdated_copy(&self, node: NodeId, instance: &Instance) -> bool {
-        let cause = Cause {
+        let cause = WarningKey {
             kind: Kind::StandbyCopy,
             project: Some(instance.project.clone()),
             entity: format!("/1.0/instances/{}", instance.name),
@@ -138,11 +138,11 @@ impl ClusterState {
         if self.standby_members_of(instance.id).next().is_none() && !self.is_shared_volume(instance.id) {
             return Some("no other member is to have a copy: see replication.targets".to_owned());
         }
-        self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance))
+        self.group_configuration_obstacle(instance).or_else(|| self.standby_member_obstacle(instance))
     }
 
     /// Returns what prevents a failover in the configuration of the instance's group.
-    fn failover_obstacle(&self, instance: &Instance) -> Option<String> {
+    fn group_configuration_obstacle(&self, instance: &Instance) -> Option<String> {
         if self.feature_level < LEVEL_10 {
             let (device, disk) = self.volume_disks(&instance.project, &instance.spec).into_iter().next()?;
             let volume = disk.volume;
@@ -190,7 +190,9 @@ impl ClusterState {
         if self.is_shared_volume(instance.id) {
             return vec![format!("{} has no effect in a shared pool", keys::instance::REPLICATION_TARGETS)];
         }
-        if let Some(why) = self.failover_obstacle(instance).or_else(|| self.standby_member_obstacle(instance)) {
+        if let Some(why) =
+            self.group_configuration_obstacle(instance).or_else(|| self.standby_member_obstacle(instance))
+        {
             return vec![format!("the instance cannot fail over: {why}")];
         }
         let group = self.instance_group_of(instance);
@@ -207,7 +209,7 @@ impl ClusterState {
         let device_warnings = self.member_bound_devices(&instance.project, &instance.spec).into_iter();
         let device_warnings =
             device_warnings.map(|device| format!("device {device} belongs to the host, and is in no standby copy"));
-        let lacks_voters = self.wants_failover(instance) && !has_three_voters(self);
+        let lacks_voters = self.wants_failover(instance) && !has_three_eligible_voters(self);
         let voter_warning =
             lacks_voters.then(|| format!("the instance does not fail over by itself: {NEEDS_THIRD_MEMBER}"));
         voter_warning.into_iter().chain(consistency_warning).chain(device_warnings).collect()

@@ -13,7 +13,7 @@ use crate::{ClusterState, Rejected, microvm};
 
 /// Refuses a profile change that would remove a disk or an interface from `instance`, if that is a running microVM.
 /// This check cannot be left to the instance's owner, because the owner cannot undo a change of a profile.
-pub fn check_profile_user(
+pub fn check_profile_change(
     old_state: &ClusterState,
     new_state: &ClusterState,
     instance: &Instance,
@@ -94,7 +94,7 @@ mod tests {
         let key = (present.project.clone(), present.name.clone());
         state.profiles.insert(key.clone(), present);
         after.profiles.insert(key, changed);
-        check_profile_user(&state, &after, &vm).err().map(|error| error.to_string()).unwrap_or_default()
+        check_profile_change(&state, &after, &vm).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]

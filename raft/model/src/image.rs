@@ -27,7 +27,7 @@ pub enum Format {
 
 impl ClusterState {
     /// Returns how many members should hold a copy of each image. A number above the cluster's size means all members.
-    pub fn image_replicas(&self) -> usize {
+    pub fn wanted_image_copies(&self) -> usize {
         usize::try_from(keys::cluster::IMAGES_MINIMAL_REPLICA.of(&self.config)).unwrap_or(usize::MAX)
     }
 }
@@ -142,7 +142,7 @@ impl Image {
     }
 
     /// Whether the image has settings that members of feature level 1 do not know.
-    pub(crate) fn needs_level_2(&self) -> bool {
+    pub(crate) fn needs_feature_level_2(&self) -> bool {
         self.cached || self.auto_update || self.update_source.is_some() || self.profiles.is_some()
     }
 

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn aliases_with_slashes_are_of_the_default_project() {
+    fn a_slash_in_an_alias_does_not_name_a_project() {
         let path = AliasName::new("debian/12").unwrap();
         let blue = ProjectName::new("blue").unwrap();
         let shared = AliasKey::in_default(path.clone());

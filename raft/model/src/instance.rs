@@ -41,7 +41,7 @@ pub use basalt_schema::engine::{Ability, Engine};
 pub use former::FormerRoot;
 pub use live::{Live, LiveStage};
 pub use memory::Memory;
-pub use placed::{Cause, Placed};
+pub use placed::{Placed, PlacementEvent};
 pub use refresh::Refresh;
 pub use report::{Phase, Report};
 pub use retained::Retained;
@@ -51,7 +51,7 @@ pub use table::{InstanceMut, Instances};
 use crate::evacuation::Evacuation;
 use crate::level::LEVEL_9;
 use crate::reason::Reason;
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::{
     Epoch, Fingerprint, Generation, InstanceId, InstanceName, Mac, NodeId, ProfileName, ProjectName, Rejected,
     SnapshotId, Timestamp, keys,
@@ -77,7 +77,7 @@ pub fn is_tpm_directory(name: &[u8]) -> bool {
 
 /// Whether a file of a virtual machine holds its UEFI variables. LXD 5.0 names that file `qemu.nvram`. Otherwise, it
 /// has the name of the OVMF template from which it was copied.
-pub fn is_uefi_variables(name: &[u8]) -> bool {
+pub fn is_uefi_variables_file(name: &[u8]) -> bool {
     name == b"qemu.nvram" || name.starts_with(b"OVMF_VARS") && name.ends_with(b".fd")
 }
 
@@ -239,7 +239,7 @@ pub enum Placement {
 pub struct MovePlan {
     /// The member or group of members on which the user wants the instance to be placed after the move.
     #[serde(rename = "target")]
-    pub placement_target: Target,
+    pub placement_target: PlacementTarget,
     pub project: ProjectName,
     pub name: InstanceName,
     pub spec: Spec,
@@ -421,7 +421,7 @@ pub struct Instance {
     pub spec: Spec,
     /// Where the user wants the instance to be placed.
     #[serde(rename = "target")]
-    pub placement_target: Target,
+    pub placement_target: PlacementTarget,
     #[serde(rename = "run")]
     pub desired_run: Run,
     pub placement: Placement,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cpu::CpuModel;
 use crate::evacuation::Order;
-use crate::warning::{Cause, Kind};
+use crate::warning::{Kind, WarningKey};
 use crate::{Fingerprint, GroupName, InstanceId, MemberName, NodeId, Timestamp};
 
 /// Description of a host, which its agent sends at startup and whenever the description changes. It never contains
@@ -169,18 +169,18 @@ impl Member {
         addresses.into_iter().filter_map(|address| address.parse().ok())
     }
 
-    /// Returns the identity (`warning::Cause`) of the warning that the leader raises if it cannot connect to this
+    /// Returns the identity (`warning::WarningKey`) of the warning that the leader raises if it cannot connect to this
     /// member, although the member's heartbeats arrive.
-    pub fn unreachable_warning_cause(&self) -> Cause {
+    pub fn unreachable_warning_cause(&self) -> WarningKey {
         let entity = format!("/1.0/cluster/members/{}", self.name);
-        Cause { kind: Kind::MissingHostFacility, project: None, entity, node: None }
+        WarningKey { kind: Kind::MissingHostFacility, project: None, entity, node: None }
     }
 }
 
 /// Whether a warning is about a member that the leader cannot connect to. Members below feature level 9 know no
 /// separate kind for that, so it is a `MissingHostFacility` warning without a node. The `MissingHostFacility` warnings
 /// that a member raises itself have a node.
-pub fn is_unreachable_warning(cause: &Cause) -> bool {
+pub fn is_unreachable_warning(cause: &WarningKey) -> bool {
     cause.kind == Kind::MissingHostFacility && cause.node.is_none()
 }
 

@@ -13,7 +13,7 @@ use crate::keys::instance::{
 use crate::limit::Cpu;
 
 /// The remedy for any feature that a microVM does not support.
-pub const REMEDY: &str = "use vm.engine=qemu";
+pub const USE_QEMU_HINT: &str = "use vm.engine=qemu";
 
 /// Maximum numbers of processors, disks and interfaces of a microVM.
 pub const MAX_PROCESSORS: usize = 128;
@@ -48,7 +48,8 @@ pub fn engine_conflicts(spec: &Spec, config: &Config, devices: &Devices) -> Vec<
         let why = format!("is only for microVMs: unset it, or set {VM_ENGINE}=micro");
         return microvm_keys.map(|key| prefix_with_config((key.to_string(), why.clone()))).collect();
     }
-    let unsupported_fault = |(field, feature): (String, &str)| (field, format!("a microVM has no {feature}: {REMEDY}"));
+    let unsupported_fault =
+        |(field, feature): (String, &str)| (field, format!("a microVM has no {feature}: {USE_QEMU_HINT}"));
     let key_faults = unsupported_keys(config)
         .into_iter()
         .map(unsupported_fault)
@@ -72,7 +73,10 @@ fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
         None => 1,
     };
     if processors > MAX_PROCESSORS {
-        faults.push((format!("config.{LIMITS_CPU}"), format!("{}: {REMEDY}", describe_limit(MAX_PROCESSORS, "CPUs"))));
+        faults.push((
+            format!("config.{LIMITS_CPU}"),
+            format!("{}: {USE_QEMU_HINT}", describe_limit(MAX_PROCESSORS, "CPUs")),
+        ));
     }
     if VM_CMDLINE.of(config).is_some_and(|text| text.len() > MAX_COMMAND_LINE) {
         faults.push((format!("config.{VM_CMDLINE}"), describe_limit(MAX_COMMAND_LINE, "bytes in its command line")));
@@ -86,7 +90,7 @@ fn limit_faults(config: &Config, devices: &Devices) -> Vec<Fault> {
         [(disks.count(), MAX_DISKS, "disks"), (interfaces.count(), MAX_INTERFACES, "interfaces")]
     {
         let describe_excess =
-            |number| format!("{}, and this is number {number}: {REMEDY}", describe_limit(limit, noun));
+            |number| format!("{}, and this is number {number}: {USE_QEMU_HINT}", describe_limit(limit, noun));
         faults.extend((limit + 1..=count).map(|number| ("devices".to_owned(), describe_excess(number))));
     }
     faults
@@ -183,7 +187,7 @@ mod tests {
             (MICRO, &[("type", "disk"), ("source", "/dev/sdb"), ("io.bus", "nvme")], "devices.d.io.bus"),
         ] {
             let found = reported(Kind::VirtualMachine, &[MICRO, key], device);
-            assert!(matches!(&found[..], [one] if one.starts_with(field) && one.ends_with(REMEDY)), "{found:?}");
+            assert!(matches!(&found[..], [one] if one.starts_with(field) && one.ends_with(USE_QEMU_HINT)), "{found:?}");
             assert_eq!(reported(Kind::Container, &[MICRO, key], device), [""; 0], "a profile may be for both");
         }
         let disk = [("type", "disk"), ("source", "/dev/sdb"), ("limits.max", "10MB")];

@@ -197,7 +197,7 @@ impl Network {
 
     /// Describes this network in a message for the users of `other`. They learn the name of a network in another
     /// project only if `other` belongs to the default project.
-    pub(crate) fn describe_for(&self, other: &Network) -> String {
+    pub(crate) fn describe_to_users_of(&self, other: &Network) -> String {
         if self.project == other.project {
             format!("network {}", self.name)
         } else if other.project.is_default() {
@@ -324,14 +324,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_from_numbers() {
+    fn port_names_and_router_macs_derive_from_the_network_number() {
         let id = InstanceId(Uuid::from_u128(5));
         assert_eq!(port_name(7, id, "eth0"), format!("basalt-net7-instance-{id}-eth0"));
         assert_ne!(router_mac(Uuid::from_u128(9), 1), router_mac(Uuid::from_u128(9), 2));
     }
 
     #[test]
-    fn hosts_name_themselves() {
+    fn eui64_derives_the_address_from_the_mac() {
         let mac: Mac = "00:16:3e:0a:0b:0c".parse().unwrap();
         assert_eq!(eui64("fd42::1/64".parse().unwrap(), mac), Some("fd42::216:3eff:fe0a:b0c".parse().unwrap()));
         assert_eq!(eui64("fd42::1/80".parse().unwrap(), mac), None);

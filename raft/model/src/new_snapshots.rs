@@ -7,7 +7,7 @@
 use crate::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use crate::instance::Origin;
 use crate::keys::project::RESTRICTED_SNAPSHOTS;
-use crate::restriction::{blocks, remedy};
+use crate::restriction::{is_blocked_by_restriction, remedy};
 use crate::{ClusterState, Command, ProjectName, volume};
 
 impl ClusterState {
@@ -20,7 +20,7 @@ impl ClusterState {
             .or_else(|| Some((project_receiving_snapshots(self, command)?, copy_advice)));
         let Some((name, advice)) = project_and_advice else { return Ok(()) };
         let key = &RESTRICTED_SNAPSHOTS;
-        if self.projects.get(name).is_some_and(|project| blocks(project, key)) {
+        if self.projects.get(name).is_some_and(|project| is_blocked_by_restriction(project, key)) {
             let name = name.as_str();
             let remedy = remedy(key.name());
             return Err(format!("{key}: project {name:?} does not allow snapshots; {remedy}{advice}"));

@@ -13,7 +13,7 @@ use crate::keys::{self, Key};
 use crate::{ClusterState, Generation, ProfileName, ProjectName};
 
 /// Project key that enables a project's own profiles; on by default.
-pub const FEATURE: Key<bool> = keys::project::FEATURES_PROFILES;
+pub const OWN_PROFILES_KEY: Key<bool> = keys::project::FEATURES_PROFILES;
 
 /// One profile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct Profile {
 /// Whether a project with this configuration has its own profiles.
 pub(crate) fn has_own_profiles(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
     // A missing key means true, but an empty value means false. Existing projects may rely on this difference.
-    project.is_default() || config.get(FEATURE.name()).is_none_or(|value| is_true(value))
+    project.is_default() || config.get(OWN_PROFILES_KEY.name()).is_none_or(|value| is_true(value))
 }
 
 impl ClusterState {
@@ -49,7 +49,11 @@ impl ClusterState {
     }
 
     /// Returns the instances that use a profile, in all projects that share it.
-    pub fn profile_users(&self, project: &ProjectName, name: &ProfileName) -> impl Iterator<Item = &Instance> {
+    pub fn instances_using_profile(
+        &self,
+        project: &ProjectName,
+        name: &ProfileName,
+    ) -> impl Iterator<Item = &Instance> {
         let instances = self.instances.values().filter(move |i| i.spec.profiles.contains(name));
         instances.filter(move |i| self.profile_project(&i.project) == *project)
     }

@@ -319,7 +319,9 @@ fn usage(state: &ClusterState, project: &Project, resource: &Resource) -> Usage 
     let mut undeclared = Vec::new();
     for instance in instances(state, name) {
         match demand(state, instance, resource) {
-            Demand::Amount(amount) => used = used.saturating_add(amount.max(retained::amount(instance, resource))),
+            Demand::Amount(amount) => {
+                used = used.saturating_add(amount.max(retained::retained_amount(instance, resource)))
+            }
             Demand::Unset => undeclared.push(undeclared_error(project, resource, instance, "does not set it")),
             Demand::Relative(description) => {
                 undeclared.push(undeclared_error(project, resource, instance, &format!("sets {description}")))
@@ -488,7 +490,7 @@ fn undeclared_error(project: &Project, resource: &Resource, instance: &Instance,
 }
 
 /// Whether `config` has keys that members of feature level 1 do not enforce.
-pub(crate) fn enforced_from_level_2(config: &BTreeMap<String, String>) -> bool {
+pub(crate) fn has_keys_enforced_from_level_2(config: &BTreeMap<String, String>) -> bool {
     config.keys().any(|key| key.starts_with("limits.") || key.starts_with("restricted"))
 }
 
@@ -511,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn figures() {
+    fn limits_are_rounded_down_and_use_up() {
         assert_eq!(Resource::Disk.format_limit_and_use(150 << 20, 189_925_585), ["150MiB", "181.2MiB"]);
         assert_eq!(Resource::Memory.format_limit_and_use(1_000_000, 1_000_001), ["0.9MiB", "1MiB"]);
         assert_eq!(Resource::Cpu.format_limit_and_use(1, 1 << 20), ["1", "1048576"]);

@@ -33,8 +33,8 @@ use crate::project::Project;
 use crate::rejected::{Outcome, invalid};
 use crate::{ClusterState, GroupName, NetworkName, NodeId, ProfileName, ProjectName};
 
-pub use given_networks::set_default_access;
-pub(crate) use given_networks::set_default_access_for_all;
+pub use given_networks::set_default_network_access;
+pub(crate) use given_networks::set_default_network_access_for_all;
 pub use networks::parse_uplink_subnet;
 pub use remedy::{remedy, remedy_for_field};
 
@@ -82,15 +82,15 @@ fn effective_value<'a>(project: &'a Project, key: &str) -> &'a str {
 }
 
 /// Whether the project blocks what `key` controls.
-pub fn blocks(project: &Project, key: &Key<&'static str>) -> bool {
+pub fn is_blocked_by_restriction(project: &Project, key: &Key<&'static str>) -> bool {
     is_restricted(project) && effective_value(project, key.name()) == "block"
 }
 
 /// Checks that virtual machines of a project may share directories of their member. The guest's root user acts as the
 /// host's root in such a directory, and could leave setuid programs there.
-pub fn check_vm_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
+pub fn check_vms_may_mount_host_directories(state: &ClusterState, project: &ProjectName) -> Result<(), String> {
     let Some(project) = state.projects.get(project) else { return Ok(()) };
-    match devices::restriction_on_host_owners(project) {
+    match devices::restriction_on_host_user_ids(project) {
         Some(key) => {
             Err(format!("{key} keeps virtual machines of this project from folders of their member; {}", remedy(key)))
         }
@@ -133,13 +133,14 @@ impl ClusterState {
     /// restrictions must allow it.
     pub fn may_use_network(&self, project: &ProjectName, network: &Network) -> bool {
         let is_allowed_by = |record: &Project| {
-            allows_network(record, network.name.as_str()) && !blocks(record, &project::RESTRICTED_DEVICES_NIC)
+            allows_network(record, network.name.as_str())
+                && !is_blocked_by_restriction(record, &project::RESTRICTED_DEVICES_NIC)
         };
         self.network_project(project) == network.project && self.projects.get(project).is_none_or(is_allowed_by)
     }
 
     /// Whether instances and storage volumes of a project may be on a member.
-    pub fn may_be_on(&self, project: &ProjectName, node: NodeId) -> bool {
+    pub fn project_may_use_member(&self, project: &ProjectName, node: NodeId) -> bool {
         let groups = self.projects.get(project).and_then(allowed_groups);
         groups.is_none_or(|groups| self.members.get(&node).is_some_and(|member| !groups.is_disjoint(&member.groups)))
     }
@@ -167,7 +168,7 @@ fn allows_uplink(project: &Project, uplink: &str) -> bool {
 /// violates it.
 pub(crate) fn check(state: &ClusterState, project: &Project) -> Outcome {
     // Refuse interfaces that would bypass the project's traffic limit, even if the project is not restricted.
-    imposed::check_metered(state, project)?;
+    imposed::check_traffic_is_metered(state, project)?;
     if !is_restricted(project) {
         return Ok(());
     }
@@ -229,14 +230,14 @@ fn check_config_and_devices(
     };
     let nesting_key = project::RESTRICTED_CONTAINERS_NESTING;
     let privilege_key = project::RESTRICTED_CONTAINERS_PRIVILEGE;
-    if instance::SECURITY_NESTING.of(config) && blocks(project, &nesting_key) {
+    if instance::SECURITY_NESTING.of(config) && is_blocked_by_restriction(project, &nesting_key) {
         return refuse(nesting_key.name(), instance::SECURITY_NESTING.name().into());
     }
     if instance::SECURITY_PRIVILEGED.of(config) && privilege_key.of(&project.config) != "allow" {
         return refuse(privilege_key.name(), instance::SECURITY_PRIVILEGED.name().into());
     }
     let lowlevel_key = project::RESTRICTED_CONTAINERS_LOWLEVEL;
-    if blocks(project, &lowlevel_key) {
+    if is_blocked_by_restriction(project, &lowlevel_key) {
         // `raw.idmap` is exempt if the project lists the IDs that may be mapped.
         let exempt_key =
             ids::check_idmap_exemption(project, object_description, config)?.then(|| instance::RAW_IDMAP.name());
@@ -252,7 +253,9 @@ fn check_config_and_devices(
         }
     }
     // `REPLICATION_TARGETS` is the number of standby copies.
-    if instance::REPLICATION_TARGETS.of(config) > 0 && blocks(project, &project::RESTRICTED_REPLICATION) {
+    if instance::REPLICATION_TARGETS.of(config) > 0
+        && is_blocked_by_restriction(project, &project::RESTRICTED_REPLICATION)
+    {
         return refuse(project::RESTRICTED_REPLICATION.name(), instance::REPLICATION_TARGETS.name().into());
     }
     check_backup_target(project, object_description, config)
@@ -400,7 +403,7 @@ mod tests {
     fn unrestricted_projects_ignore_restriction_keys() {
         assert!(allows_network(&project(&[("restricted.networks.access", "br1")]), "br0"));
         assert_eq!(allowed_groups(&project(&[("restricted.cluster.groups", "g")])), None);
-        assert!(!blocks(&project(&[]), &project::RESTRICTED_BACKUPS));
-        assert!(blocks(&project(&[("restricted", "true")]), &project::RESTRICTED_BACKUPS));
+        assert!(!is_blocked_by_restriction(&project(&[]), &project::RESTRICTED_BACKUPS));
+        assert!(is_blocked_by_restriction(&project(&[("restricted", "true")]), &project::RESTRICTED_BACKUPS));
     }
 }

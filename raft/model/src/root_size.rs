@@ -39,7 +39,7 @@ impl ClusterState {
         Some((size?, "counts for the quota of a restricted project"))
     }
 
-    fn is_root_below(&self, project: &ProjectName, spec: &Spec, min_size: u64) -> bool {
+    fn is_root_smaller_than(&self, project: &ProjectName, spec: &Spec, min_size: u64) -> bool {
         self.root_disk(project, spec).and_then(|root| root.size).is_some_and(|size| (1..min_size).contains(&size))
     }
 
@@ -53,7 +53,7 @@ impl ClusterState {
         spec: &Spec,
     ) -> Outcome {
         match self.min_root_size(instance, project) {
-            Some((min_size, why)) if new_state.is_root_below(project, spec, min_size) => Err(invalid(
+            Some((min_size, why)) if new_state.is_root_smaller_than(project, spec, min_size) => Err(invalid(
                 "devices",
                 format!("the root disk of {} {why}, and cannot shrink: copy it with a smaller size", instance.name),
             )),
@@ -65,7 +65,7 @@ impl ClusterState {
     /// not shrink, the current size is set in the instance's own root device, which overrides that of a profile.
     pub fn with_root_size_kept(&self, instance: &Instance, mut spec: Spec) -> Spec {
         let Some((min_size, _)) = self.min_root_size(instance, &instance.project) else { return spec };
-        if self.is_root_below(&instance.project, &spec, min_size)
+        if self.is_root_smaller_than(&instance.project, &spec, min_size)
             && let Some((name, mut root)) = self.root_device(&instance.project, &spec)
         {
             let size = if min_size % (1 << 20) == 0 { format!("{}MiB", min_size >> 20) } else { min_size.to_string() };

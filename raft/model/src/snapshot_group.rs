@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::device::{self, is_volume};
+use crate::device::{self, refers_to_volume};
 use crate::instance::Instance;
 use crate::keys::disk;
 use crate::level::LEVEL_10;
@@ -54,7 +54,8 @@ impl ClusterState {
         let devices = self.expanded_devices(&instance.project, &instance.spec);
         let volumes = devices.values().filter_map(|device_config| {
             let volume = self.volume_on(node, &instance.project, device::parse(device_config).ok()?.volume()?)?;
-            let volume_devices = devices.iter().filter(|(_, other)| is_volume(other, &volume.pool, &volume.name));
+            let volume_devices =
+                devices.iter().filter(|(_, other)| refers_to_volume(other, &volume.pool, &volume.name));
             let is_saved = disk::BACKUP.of(device_config).unwrap_or(volume.content != Content::Iso);
             is_saved.then(|| (volume, volume_devices.map(|(name, _)| name.clone()).collect()))
         });

@@ -65,9 +65,9 @@ impl ClusterState {
 
     /// Whether a member must keep this volume in this pool, as a standby copy. While the original's owner is offline,
     /// every copy must be kept: it may be the last one, even if another member has since been assigned to make a copy.
-    pub fn keeps_standby(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
+    pub fn must_keep_standby_copy(&self, node: NodeId, volume: VolumeId, pool: &PoolName) -> bool {
         // The id of a standby copy is derived from the id of the original volume and the member that holds the copy.
-        let original_id = volume.original(node);
+        let original_id = volume.original_of_standby_copy_on(node);
         let is_owner_offline = self.volume_owner(original_id).is_some_and(|owner| !self.is_online(owner));
         let is_assigned =
             || self.is_assigned_volume_standby(node, original_id) && self.pool_of(original_id).as_ref() == Some(pool);

@@ -6,7 +6,7 @@ use crate::{GroupName, MemberName};
 
 /// Members on which an instance may be placed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Target {
+pub enum PlacementTarget {
     /// The member that fits best.
     #[default]
     Any,

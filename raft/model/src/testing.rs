@@ -16,7 +16,7 @@ use crate::pool::{Pool, PoolKind};
 use crate::profile::Profile;
 use crate::project::Project;
 use crate::secrets::Secrets;
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::volume::{self, Content, CustomVolume, Stage};
 use crate::{
     BackupTargetName, Command, Epoch, Fingerprint, Generation, InstanceId, InstanceName, MemberName, NodeId, PoolName,
@@ -97,7 +97,7 @@ pub fn instance(name: &str) -> Instance {
             devices: Devices::new(),
             profiles: vec![ProfileName::default_profile()],
         },
-        placement_target: Target::Any,
+        placement_target: PlacementTarget::Any,
         desired_run: Run::stopped(),
         placement: Placement::Unplaced { refusal: None },
         report: None,

@@ -272,7 +272,7 @@ impl ClusterState {
     }
 
     /// Returns the URLs of access control lists whose rules refer to an address set.
-    pub fn address_set_user_urls(&self, set: &SetKey) -> Vec<String> {
+    pub fn urls_of_acls_using_set(&self, set: &SetKey) -> Vec<String> {
         self.acls_using_set(set).map(acl_url).collect()
     }
 
@@ -295,7 +295,7 @@ impl ClusterState {
     }
 
     /// Returns the URLs of objects that use a pool: instances, profiles and storage volumes.
-    pub fn pool_user_urls(&self, pool: &PoolName) -> Vec<String> {
+    pub fn urls_of_objects_using_pool(&self, pool: &PoolName) -> Vec<String> {
         let mut users = self.device_user_urls(|_, device| device.refers_to(Reference::Pool(pool)));
         // A volume that is being deleted is hidden from API clients, so it does not count.
         users.extend(

@@ -20,9 +20,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use custom::{COLLECTION, size};
 pub use custom::{CustomVolume, DEFAULT_DISK_SIZE, Origin};
-pub use find::FEATURE;
+pub(crate) use custom::{POOLS_URL_SEGMENT, size};
+pub use find::OWN_VOLUMES_KEY;
 pub(crate) use find::has_own_volumes;
 pub use group::InstanceGroup;
 // `Work` is what a job does, and `CopyOf` names the source of a copy or a refresh.
@@ -151,7 +151,7 @@ impl<'a> Volume<'a> {
     pub fn path(self) -> String {
         match self.record {
             Record::Root(instance) => format!("/1.0/instances/{}", instance.name),
-            Record::Custom(volume) => format!("/1.0/{COLLECTION}/{}", volume.url_suffix()),
+            Record::Custom(volume) => format!("/1.0/{POOLS_URL_SEGMENT}/{}", volume.url_suffix()),
         }
     }
 

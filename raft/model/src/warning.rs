@@ -5,7 +5,7 @@
 //!              \        /
 //!               Resolved                the problem is gone; if raised again: status New, and the count continues
 //! ```
-//! Each [`Cause`] has one record. The code that detects problems compares them with the records
+//! Each [`WarningKey`] has one record. The code that detects problems compares them with the records
 //! ([`crate::decision::warning`]) and proposes only differences: an unchanged problem causes no writes.
 
 use serde::{Deserialize, Serialize};
@@ -161,7 +161,7 @@ impl Kind {
 
 /// Identity of a problem: all warnings about the same problem have the same cause.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Cause {
+pub struct WarningKey {
     pub kind: Kind,
     pub project: Option<ProjectName>,
     /// API path of the object, without `?project=`. For `Kind::MissingHostFacility`, the name of the missing facility.
@@ -169,7 +169,7 @@ pub struct Cause {
     pub node: Option<NodeId>,
 }
 
-impl Cause {
+impl WarningKey {
     /// Whether the warning is raised and resolved outside the leader's warning controller. Among such warnings, those
     /// about failover or the web certificate come from their own controllers, and so does a `StandbyCopy` warning whose
     /// `node` is `None`. The rest of them come from the affected member.
@@ -227,7 +227,7 @@ impl Status {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
     pub id: WarningId,
-    pub cause: Cause,
+    pub cause: WarningKey,
     pub message: String,
     pub status: Status,
     /// Number of times the warning was raised.

@@ -16,7 +16,7 @@ use basalt_model::instance::{Devices, Instance, MovePlan, Phase, Report, StopMod
 use basalt_model::level::LEVEL_9;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::profile::Profile;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, NetworkKey, NetworkName, NodeId, ProfileName, ProjectName,
@@ -262,8 +262,12 @@ fn a_restore_or_a_move_does_not_take_an_address_back() {
         spec: Box::new(before.clone()),
         stop_mode: stop,
     }));
-    let plan =
-        MovePlan { placement_target: Target::Any, project: shared(), name: testing::instance("a").name, spec: before };
+    let plan = MovePlan {
+        placement_target: PlacementTarget::Any,
+        project: shared(),
+        name: testing::instance("a").name,
+        spec: before,
+    };
     world.taken(Command::Instance(InstanceCommand::Move {
         id,
         to: Some(OWNER),

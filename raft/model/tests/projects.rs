@@ -276,7 +276,7 @@ fn lists_and_sets_are_looked_for_beside_the_network() {
     assert_eq!(users, ["/1.0/instances/c1?project=own"]);
     assert_eq!(world.0.acl_user_urls(&acl("own/web")), ["/1.0/network-acls/db?project=own"]);
     assert_eq!(world.0.acl_user_urls(&acl("web")), [""; 0]);
-    assert_eq!(world.0.address_set_user_urls(&set("own/office")), ["/1.0/network-acls/web?project=own"]);
+    assert_eq!(world.0.urls_of_acls_using_set(&set("own/office")), ["/1.0/network-acls/web?project=own"]);
     world.ok(Command::AddressSet(AddressSetCommand::Remove(set("office"))));
     world.ok(Command::Acl(AclCommand::Rename { name: acl("web"), to: AclName::new("www").unwrap() }));
     let rename = AddressSetCommand::Rename { name: set("own/office"), to: SetName::new("home").unwrap() };

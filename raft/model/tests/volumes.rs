@@ -21,7 +21,7 @@ use basalt_model::project::Project;
 use basalt_model::snapshot::{Snapshot, Stage as Taken};
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, CopyOf, CustomVolume, JobRecord, Origin, Report, Stage, Work};
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{Command, Epoch, ProjectName, Rejected, SnapshotName, Timestamp, VolumeId, WarningId, quota};
 
 use crate::volumes::world::{
@@ -568,7 +568,8 @@ fn members_of_earlier_releases_know_nothing_of_it() {
     let imported = Box::new(testing::instance("b"));
     let plain = Project { config: map(&[("features.storage.volumes", "false")]), ..testing::project("plain") };
     let btrfs = Pool { kind: PoolKind::Btrfs, ..testing::pool("new") };
-    let cause = Cause { kind: Kind::PoolFilling, project: None, entity: "/1.0/storage-pools/p".into(), node: Some(A) };
+    let cause =
+        WarningKey { kind: Kind::PoolFilling, project: None, entity: "/1.0/storage-pools/p".into(), node: Some(A) };
     let warning = WarningId(uuid::Uuid::from_u128(1));
     let commands = [
         create(volume(2, "new"), &[]),

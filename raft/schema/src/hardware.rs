@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_number_is_a_node() {
+    fn a_single_number_is_a_numa_node_not_a_count() {
         assert_eq!(
             ["0", "0-1,3"].map(|text| text.parse()),
             [Ok(NumaNodes::Set(vec![0])), Ok(NumaNodes::Set(vec![0, 1, 3]))]

@@ -108,7 +108,7 @@ impl VolumeId {
     }
 
     /// Returns the id of the original volume, if this is the id of a standby copy on `node`.
-    pub fn original(self, node: NodeId) -> VolumeId {
+    pub fn original_of_standby_copy_on(self, node: NodeId) -> VolumeId {
         VolumeId(Uuid::from_u128(self.0.as_u128() ^ STANDBY_BIT ^ u128::from(node.0)))
     }
 }
@@ -454,7 +454,7 @@ impl ProjectName {
 impl InstanceName {
     /// Returns the lowest feature level at which all members accept the name. Names may start with a digit only from
     /// level 9; all other names are valid from the first level.
-    pub fn since(&self) -> u32 {
+    pub fn required_feature_level(&self) -> u32 {
         if self.0.starts_with(|c: char| c.is_ascii_digit()) { LEVEL_9 } else { 1 }
     }
 }

@@ -66,7 +66,7 @@ fn text<'a>(config: &'a Config, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the value of a key, if it is set, or an error if it is invalid.
-fn checked<T>(entry: &Entry, value_format: &ValueFormat<T>, config: &Config) -> Result<Option<T>, InvalidKey> {
+fn read_checked<T>(entry: &Entry, value_format: &ValueFormat<T>, config: &Config) -> Result<Option<T>, InvalidKey> {
     let Some(text) = text(config, entry.name) else { return Ok(None) };
     let invalid_key = |why| InvalidKey { key: entry.name.to_owned(), why };
     entry.check.accepts(text).map_err(invalid_key)?;
@@ -115,7 +115,7 @@ impl<T> Key<T> {
 
     /// Returns the value in effect, or an error if the key is set to an invalid value.
     pub fn checked_value(&self, config: &Config) -> Result<T, InvalidKey> {
-        let configured_value = checked(&self.entry, &self.value_format, config)?;
+        let configured_value = read_checked(&self.entry, &self.value_format, config)?;
         Ok(configured_value.unwrap_or_else(|| self.read(None)))
     }
 
@@ -152,7 +152,7 @@ impl<T> OptionalKey<T> {
 
     /// Returns the value if the key is set, or an error if that value is invalid.
     pub fn checked_value(&self, config: &Config) -> Result<Option<T>, InvalidKey> {
-        checked(&self.entry, &self.value_format, config)
+        read_checked(&self.entry, &self.value_format, config)
     }
 
     /// Returns the text of the key as written, if it is set.
@@ -283,7 +283,7 @@ pub fn find(table: &'static [Entry], name: &str) -> Option<&'static Entry> {
 pub fn validate(table: &'static [Entry], config: &Config, level: u32) -> Result<(), Vec<InvalidKey>> {
     let check_key = |name: &str, value: &str| match find(table, name) {
         None => Err(format!("Unknown configuration key{}", suggestion_suffix(table, name, level))),
-        Some(entry) => entry.accepts_name(name, level).and_then(|()| entry.accepts(value, level)),
+        Some(entry) => entry.check_wildcard_part(name, level).and_then(|()| entry.accepts(value, level)),
     };
     let to_error = |(name, value): (&String, &String)| {
         let why = check_key(name, value).err()?;

@@ -111,11 +111,11 @@ pub fn parse_cpu(text: &str) -> Result<Cpu, String> {
 
 /// Maximum number of vCPUs of a VM per CPU of its member. The vCPUs of a VM wait for each other, so with hundreds of
 /// vCPUs on a few host CPUs, the guest OS does not finish booting.
-const PROCESSORS_PER_CPU: u32 = 4;
+const MAX_VCPUS_PER_HOST_CPU: u32 = 4;
 
 /// Returns the maximum number of vCPUs with which a VM can start on a member that has `host_cpus` CPUs.
-pub fn max_processors(host_cpus: u32) -> u32 {
-    host_cpus.saturating_mul(PROCESSORS_PER_CPU)
+pub fn max_vcpus(host_cpus: u32) -> u32 {
+    host_cpus.saturating_mul(MAX_VCPUS_PER_HOST_CPU)
 }
 
 /// `limits.cpu.allowance`.

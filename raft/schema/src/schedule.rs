@@ -92,7 +92,7 @@ impl Schedule {
     }
 
     /// Returns the lowest feature level at which all members can read this valid schedule; 0 if every release can.
-    pub fn since(text: &str) -> u32 {
+    pub fn required_feature_level(text: &str) -> u32 {
         let aliases = || text.split(',').map(str::trim);
         let is_basic_alias = |word: &str| ALIASES.iter().any(|(alias, _)| *alias == word);
         let is_extended_syntax = |char: char| char.is_ascii_alphabetic() || char == '?';
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn as_cron_has_it() {
+    fn schedules_match_the_same_times_as_in_cron() {
         for (text, matching_time, other_time) in [
             ("0 3 * * *", at(0, 3, 9, 9, 2), at(0, 4, 9, 9, 2)),
             ("*/15 * * * *", at(45, 7, 1, 1, 1), at(46, 7, 1, 1, 1)),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule() {
+    fn invalid_schedules_are_refused() {
         for bad in [
             "",
             "* * * *",
@@ -266,7 +266,7 @@ mod tests {
             ("@daily, 0 6 * * *", LEVEL_9),
         ] {
             assert!(Schedule::parse(text).is_ok(), "{text}");
-            assert_eq!(Schedule::since(text), since, "{text}");
+            assert_eq!(Schedule::required_feature_level(text), since, "{text}");
         }
     }
 }

@@ -113,7 +113,7 @@ impl Core {
 
     fn relays(&self) -> Vec<u64> {
         let view = self.status_channels.state.view.borrow().clone();
-        relays(self.identity.node_id.0, &self.engine_metrics(), &view)
+        relays(self.identity.node_id.0, &self.raft_metrics(), &view)
     }
 
     /// Returns once a relay other than `relay` is the preferred one, and answers.

@@ -60,7 +60,7 @@ impl Followers {
     }
 
     /// How long a follower has been unresponsive.
-    pub(crate) fn silence(&self, id: u64) -> Duration {
+    pub(crate) fn time_without_progress(&self, id: u64) -> Duration {
         self.0.lock().get(&id).map_or(Duration::ZERO, |observation| observation.silence)
     }
 }

@@ -20,7 +20,7 @@ impl Core {
     /// On the leader: the index that a linearizable read must have applied.
     pub(crate) async fn read_index(&self) -> Result<u64, String> {
         let linearizer_request = self.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match self.wait_with_leader(READ_TIMEOUT, linearizer_request).await {
+        match self.timeout_without_leader(READ_TIMEOUT, linearizer_request).await {
             Some(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
             // The error messages of `openraft` dump its data structures, so they are replaced.
             Some(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {
@@ -60,7 +60,7 @@ impl Core {
             }
             voter
         };
-        let membership = self.engine_metrics().membership_config;
+        let membership = self.raft_metrics().membership_config;
         let other_voters = membership.voter_ids().filter(|voter| *voter != self.identity.node_id.0);
         let mut polls: FuturesUnordered<_> = other_voters.map(wait_until_leads).collect();
         match polls.next().await {

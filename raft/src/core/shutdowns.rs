@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 impl Core {
     /// Notifies the other voters that this member is shutting down, if it is in a Raft group that has a learner.
     pub(crate) async fn announce_shutdown(&self) {
-        let raft_metrics = self.engine_metrics();
+        let raft_metrics = self.raft_metrics();
         let membership = raft_metrics.membership_config.membership();
         // The consensus engine's "non-write voters" are the learners.
         if membership.non_write_voter_ids().next().is_none() || !self.is_in_group(raft_metrics.id) {

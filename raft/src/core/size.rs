@@ -97,7 +97,7 @@ impl Core {
             Ok(()) => Refusal::Backlog,
             Err(reason) => Refusal::NoSpace(reason),
         };
-        if request.decode().is_ok_and(|command| command.frees_space()) {
+        if request.decode().is_ok_and(|command| command.is_allowed_on_full_disk()) {
             self.log.check_reserved_space().map_err(Refusal::NoSpace)
         } else {
             Err(refusal)

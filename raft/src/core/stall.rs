@@ -63,7 +63,7 @@ impl Core {
         loop {
             sleep(TICK).await;
             // Record which followers have answered.
-            self.followers.tick(&self.engine_metrics(), self.election_max);
+            self.followers.tick(&self.raft_metrics(), self.election_max);
             let should_advance = true;
             let blocked_time = worker_timer.tick(self.worker_ticks.load(Ordering::Relaxed), should_advance);
             let write_progress = self.log.write_progress();
@@ -98,7 +98,7 @@ impl Core {
     /// Whether the other voters that are responsive and up to date form a majority. If they do not, they cannot elect a
     /// successor, and a stalled leader is better than none.
     fn others_can_elect(&self) -> bool {
-        let raft_metrics = self.engine_metrics();
+        let raft_metrics = self.raft_metrics();
         let voters = || raft_metrics.membership_config.membership().voter_ids();
         voters().filter(|id| *id != raft_metrics.id && self.is_caught_up(*id)).count() * 2 > voters().count()
     }
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stall_may_last_as_long_as_a_silence() {
+    fn the_stall_limit_is_clamped_but_at_least_the_election_timeout() {
         let limit = |lease, election_max| stall_limit(Duration::from_secs(lease), Duration::from_millis(election_max));
         assert_eq!(limit(5, 500), SHORTEST_LIMIT);
         assert_eq!(limit(60, 500), LONGEST_LIMIT);

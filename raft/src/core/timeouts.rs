@@ -44,7 +44,7 @@ impl Core {
     }
 
     /// Waits for `work`. Returns `None` after `limit` without a working leader.
-    pub(crate) async fn wait_with_leader<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn timeout_without_leader<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut time_limit = ContactTimeout::new(limit);
         loop {

@@ -25,7 +25,7 @@ impl RaftCluster {
             {
                 self.handle_core_failure(&core, reason).await;
                 if core.log.is_out_of_space() {
-                    self.restart_when_space().await;
+                    self.restart_when_disk_has_space().await;
                     continue;
                 }
             }
@@ -54,7 +54,7 @@ impl RaftCluster {
 
     /// Restarts the core once the disk has space for the log again. This is the only failure that leads to a restart:
     /// after any other error, the data on the disk cannot be trusted.
-    async fn restart_when_space(self: &Arc<Self>) {
+    async fn restart_when_disk_has_space(self: &Arc<Self>) {
         let stop_token = self.supervisor.shutdown().token();
         loop {
             // Both arms are cancel-safe.

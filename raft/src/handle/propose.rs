@@ -100,7 +100,7 @@ impl RaftCluster {
         };
         let AttemptOutcome::Unknown(reason) = attempt else { return attempt };
         let Some(mut search) = search else { return AttemptOutcome::Unknown(reason) };
-        let outcome = core.wait_with_leader(self.options.leader_wait, search.outcome());
+        let outcome = core.timeout_without_leader(self.options.leader_wait, search.outcome());
         match core.stopping.run_until_cancelled(outcome).await.flatten().flatten() {
             Some(ProposalOutcome::Applied(index, answer)) => AttemptOutcome::Answered(index, answer),
             Some(ProposalOutcome::Lost) => AttemptOutcome::NotExecuted("the leader has changed".into()),
@@ -125,7 +125,7 @@ impl RaftCluster {
             Err(attempt) => return attempt,
         };
         let pending_write = core.batcher.write(request, leader);
-        let Some(result) = core.wait_with_leader(self.options.commit_wait, pending_write).await else {
+        let Some(result) = core.timeout_without_leader(self.options.commit_wait, pending_write).await else {
             return AttemptOutcome::Unknown("no quorum confirmed it in time".into());
         };
         match result {
@@ -193,7 +193,7 @@ impl RaftCluster {
                 never = fetch => never,
             }
         };
-        match core.wait_with_leader(self.options.commit_wait, version_reached).await {
+        match core.timeout_without_leader(self.options.commit_wait, version_reached).await {
             Some(Ok(())) => Ok(self.current_view()),
             Some(Err(_)) => Err("this member has stopped".into()),
             None => Err(format!("it is in the log at {version}, but was not applied here in time")),

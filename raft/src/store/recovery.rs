@@ -175,7 +175,9 @@ impl Scan {
     /// Adds a segment; returns the offset and description of its first damage. An intact segment that cannot be read
     /// was written by a newer version: that is an error, not damage.
     fn add_segment(&mut self, path: &Path, bytes: &[u8], is_last: bool) -> Result<Option<(usize, String)>, Error> {
-        if is_last && self.next_sequence.is_some_and(|next_sequence| segment::is_unused(bytes, next_sequence)) {
+        if is_last
+            && self.next_sequence.is_some_and(|next_sequence| segment::has_incomplete_first_write(bytes, next_sequence))
+        {
             return Ok(None);
         }
         let (scanned_segment, damage) = match segment::read(bytes, is_last) {

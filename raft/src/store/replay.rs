@@ -81,7 +81,7 @@ fn read(dir: &Path) -> Result<Segments, Error> {
         let bytes = fs::read(&path).map_err(Error::io("read", &path))?;
         let expected_sequence = segments.last().map(|t| t.next_sequence);
         if let (true, Some(expected_sequence)) = (is_last, expected_sequence)
-            && segment::is_unused(&bytes, expected_sequence)
+            && segment::has_incomplete_first_write(&bytes, expected_sequence)
         {
             // A crash happened after a preallocated segment was renamed, and before the first write to it ended.
             unused_path = Some(path);

@@ -271,7 +271,7 @@ fn find_later_frame(bytes: &[u8], start_offset: usize, head: &Head, sequence: u6
 /// Whether a segment was created but its first write never completed: the head is still zeros, and no frame belongs to
 /// a later write. The first write consists of the head, a frame with Raft's hard state, and the frame of the first
 /// group commit. These frames have the sequence numbers `first_sequence` and `first_sequence + 1`.
-pub(crate) fn is_unused(bytes: &[u8], first_sequence: u64) -> bool {
+pub(crate) fn has_incomplete_first_write(bytes: &[u8], first_sequence: u64) -> bool {
     let head = &bytes[..HEAD_BYTES.min(bytes.len())];
     let frames = (0..bytes.len().saturating_sub(FRAME_HEADER_BYTES)).step_by(ALIGN).filter_map(|offset| {
         let header = &bytes[offset..offset + FRAME_HEADER_BYTES];

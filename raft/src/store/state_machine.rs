@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tracing::error;
 
 use super::snapshot::{self, Snapshot, SnapshotFile};
-use super::watchers::{Channels, Watchers};
+use super::watchers::{StateChannels, Watchers};
 use crate::Error;
 use crate::metrics::Metrics;
 use crate::types::{Entry, LogId, Outcome, Request, SnapshotMeta, StoredMembership, TypeConfig};
@@ -76,7 +76,7 @@ pub(crate) struct Snapshots(Arc<Shared>);
 
 impl StateMachine {
     /// Loads the state from the snapshot in `dir`, or starts with an empty one, and publishes it.
-    pub(crate) fn open(dir: PathBuf, channels: Channels, metrics: Metrics) -> Result<Self, Error> {
+    pub(crate) fn open(dir: PathBuf, channels: StateChannels, metrics: Metrics) -> Result<Self, Error> {
         snapshot::remove_unfinished(&dir)?;
         let (meta, state) = snapshot::load(&dir)?.unwrap_or_default();
         let saved_index = meta.last_log_id.as_ref().map_or(0, |id| id.index());

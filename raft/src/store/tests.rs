@@ -4,7 +4,7 @@ use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
-use super::{Channels, Log, StateMachine};
+use super::{Log, StateChannels, StateMachine};
 use crate::metrics::Metrics;
 use crate::types::TypeConfig;
 
@@ -17,7 +17,7 @@ impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for Builder {
         Log::create(dir.path(), 256 << 10).expect("an empty log");
         let log = Log::open(dir.path(), 256 << 10, metrics.clone()).expect("the log opens");
         let state_machine =
-            StateMachine::open(dir.path().to_owned(), Channels::default(), metrics).expect("no snapshot");
+            StateMachine::open(dir.path().to_owned(), StateChannels::default(), metrics).expect("no snapshot");
         Ok((dir, log, state_machine))
     }
 }

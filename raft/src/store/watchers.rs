@@ -18,7 +18,7 @@ const EDIT_WAKE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The channels through which this member publishes the replicated state to its tasks.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Channels {
+pub(crate) struct StateChannels {
     /// Always holds the last applied state, even while its watchers have not been woken yet.
     pub(crate) view: watch::Sender<StateView>,
     /// Version of `view`, for callers that wait until a particular log entry is applied. They are always woken at once.
@@ -32,7 +32,7 @@ pub(crate) struct Channels {
 
 #[derive(Debug)]
 pub(super) struct Watchers {
-    pub(super) channels: Channels,
+    pub(super) channels: StateChannels,
     /// Until this time, further edits do not wake the watchers.
     quiet_until: Option<Instant>,
     /// The timer task that delivers the delayed wake-up.
@@ -40,7 +40,7 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    pub(super) fn new(channels: Channels) -> Self {
+    pub(super) fn new(channels: StateChannels) -> Self {
         Watchers { channels, quiet_until: None, delayed_wake: None }
     }
 
@@ -86,7 +86,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_series_of_edits_is_reported_late_and_anything_else_at_once() {
-        let mut watchers = Watchers::new(Channels::default());
+        let mut watchers = Watchers::new(StateChannels::default());
         let mut view = watchers.channels.view.subscribe();
         let applied = watchers.channels.applied_version.subscribe();
         let mut apply = |version, only_edits| {

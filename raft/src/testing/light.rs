@@ -121,7 +121,7 @@ impl LightMember {
             if self.last_received_index().0 == 0 {
                 continue;
             }
-            let mut relays = relays(self.local_id.0, &core.engine_metrics(), &self.view()).into_iter();
+            let mut relays = relays(self.local_id.0, &core.raft_metrics(), &self.view()).into_iter();
             while let Some(relay) = relays.next()
                 && is_silent()
             {

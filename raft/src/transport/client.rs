@@ -116,7 +116,7 @@ impl PeerNetwork {
         // `tls_generation` changes when the TLS settings are replaced. A connection that was opened with earlier
         // settings would soon be refused.
         let open_result =
-            self.link.get_mut().open(dialer.tls_generation(), || dialer.connect_frames(target, address)).await;
+            self.link.get_mut().open(dialer.tls_generation(), || dialer.open_frame_connection(target, address)).await;
         let pipeline = open_result
             .and_then(|connection| Pipeline::start(dialer, target, address, connection, first_request, requests));
         Box::pin(stream::unfold(Some(pipeline), move |pipeline| async move {

@@ -130,7 +130,7 @@ impl Dialer {
     }
 
     /// Opens a connection for frames to member `id`.
-    pub(super) fn connect_frames(&self, id: u64, fallback_address: &str) -> Connecting {
+    pub(super) fn open_frame_connection(&self, id: u64, fallback_address: &str) -> Connecting {
         let generation = self.tls_generation();
         let dial_future = dial(Arc::clone(&self.frames_tls), id, self.address(id, fallback_address));
         Box::pin(async move {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::MAX_ENTRIES;
+use super::MAX_ENTRIES_PER_MESSAGE;
 use crate::types::{AppendRequest, MAX_BATCH_BYTES, entry_bytes};
 
 /// Maximum number of unanswered messages: the message that the follower is syncing to disk, and the next one. Further
@@ -71,7 +71,7 @@ impl Outbox {
     /// Whether the message is so large that nothing more should be added.
     pub(super) fn is_full(&self) -> bool {
         self.pending.as_ref().is_some_and(|(message, _)| {
-            message.entries.len() as u64 >= MAX_ENTRIES
+            message.entries.len() as u64 >= MAX_ENTRIES_PER_MESSAGE
                 || message.entries.iter().map(entry_bytes).sum::<u64>() >= MAX_BATCH_BYTES
         })
     }

@@ -45,7 +45,7 @@ pub(super) struct Pipeline<'a, S> {
     stale_replies: usize,
     /// The generation of the TLS settings, which increases when they are replaced. It is read once per iteration of
     /// `next`, so that all decisions in that iteration agree.
-    generation: u64,
+    tls_generation: u64,
 }
 
 impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
@@ -72,9 +72,9 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             outbox,
             urgent_until,
             stale_replies,
-            generation: tls_generation,
+            tls_generation: tls_generation,
         };
-        if pipeline.has_space() {
+        if pipeline.can_send() {
             pipeline.send(&first_request)?
         } else {
             pipeline.outbox.add(first_request, Instant::now())
@@ -85,9 +85,9 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     /// The member's next answer; `None` when all requests have been answered.
     pub(super) async fn next(&mut self) -> Result<Option<Progress>, Status> {
         while self.requests.is_some() || !self.outbox.is_empty() || self.connection.unanswered_count() > 0 {
-            self.generation = self.dialer.tls_generation();
+            self.tls_generation = self.dialer.tls_generation();
             if self.has_outdated_certificate() && self.connection.unanswered_count() == 0 {
-                *self.connection = self.dialer.connect_frames(self.target, self.address).await?;
+                *self.connection = self.dialer.open_frame_connection(self.target, self.address).await?;
             }
             let send_at = self.send_if_due()?;
             let has_pending_message = send_at.is_some();
@@ -112,7 +112,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
 
     /// Sends the message in the outbox if it is due. Otherwise returns the time at which it will be due.
     fn send_if_due(&mut self) -> Result<Option<Instant>, Status> {
-        if self.outbox.is_empty() || !self.has_space() {
+        if self.outbox.is_empty() || !self.can_send() {
             return Ok(None);
         }
         let now = Instant::now();
@@ -133,10 +133,10 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
     /// Whether the connection uses replaced TLS settings. Such a connection gets no more messages, and is reopened once
     /// all its messages are answered.
     fn has_outdated_certificate(&self) -> bool {
-        self.connection.generation < self.generation
+        self.connection.generation < self.tls_generation
     }
 
-    fn has_space(&self) -> bool {
+    fn can_send(&self) -> bool {
         !self.has_outdated_certificate()
             && self.connection.unanswered_count() < MAX_UNANSWERED_MESSAGES
             && self.connection.unanswered_bytes() < WINDOW_BYTES

@@ -5,7 +5,7 @@
 
 use basalt_model::evacuation::Mode;
 use basalt_model::instance::{Instance, Intent, Phase};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::vm_rules::paused_move_refusal;
 use basalt_model::{ClusterState, NodeId, keys};
 
@@ -55,7 +55,7 @@ pub(super) fn decide_action<T>(
     match (mode, key.read(view.config_value(&instance.project, &instance.spec, key.name()))) {
         (Mode::Stop, _) | (Mode::PerInstance, "stop") => stay_action(false, None),
         (Mode::Force, _) | (Mode::PerInstance, "force-stop") => stay_action(true, None),
-        _ if let Some(reason) = paused_blocker(view, instance) => Action::CannotMove(reason),
+        _ if let Some(reason) = paused_guest_move_blocker(view, instance) => Action::CannotMove(reason),
         // A paused guest that no member can take stays as it is, because stopping it would discard its memory.
         _ if view.can_move_paused(instance) => find_destination().map_or_else(Action::CannotMove, Action::Moves),
         (Mode::Migrate, _) | (Mode::PerInstance, "migrate") => {
@@ -68,8 +68,8 @@ pub(super) fn decide_action<T>(
 }
 
 /// Explains why the instance must stay, if a move would discard the memory of a paused guest.
-pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option<String> {
-    if view.can_move_paused(instance) && stays_running(view, instance) {
+pub(super) fn paused_guest_move_blocker(view: &ClusterState, instance: &Instance) -> Option<String> {
+    if view.can_move_paused(instance) && moves_without_stopping(view, instance) {
         let volume_blocker = view.volume_live_migration_blocker(instance, &instance.project, &instance.spec);
         return view.paused_migration_blocker(instance).or_else(|| volume_blocker.as_deref().map(paused_move_refusal));
     }
@@ -92,7 +92,7 @@ pub(super) fn paused_blocker(view: &ClusterState, instance: &Instance) -> Option
 }
 
 /// Returns the placement request for moving the instance to another member, or the reason why it cannot leave its own.
-pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
+pub(super) fn placement_request_for_move(view: &ClusterState, instance: &Instance) -> Result<Request, String> {
     if let Some(name) = view.first_member_bound_device(&instance.project, &instance.spec) {
         return Err(format!("its device {name} exists only on this member"));
     }
@@ -107,33 +107,37 @@ pub(super) fn request_elsewhere(view: &ClusterState, instance: &Instance) -> Res
     // Prefer a member that has a standby copy. The migration code (`basalt_migration::source::vm`) does the same.
     let standby_member = view.standby_members_of(instance.id).next();
     let request = Request {
-        placement_target: target_elsewhere(&instance.placement_target),
+        placement_target: unpinned_placement_target(&instance.placement_target),
         preferred_member: standby_member,
         excluded_member: current_owner,
         ..Request::of(view, instance)
     }
     .with_volumes(&moving_volumes);
     let may_restart = !view.can_move_paused(instance);
-    Ok(if stays_running(view, instance) { request.for_live_migration(view, instance, may_restart) } else { request })
+    Ok(if moves_without_stopping(view, instance) {
+        request.for_live_migration(view, instance, may_restart)
+    } else {
+        request
+    })
 }
 
 /// Returns the placement target (the members that are allowed) for an instance, or a copy of it, that must go to
 /// another member. A placement target that names one member is widened to any member.
-pub(crate) fn target_elsewhere(target: &Target) -> Target {
+pub(crate) fn unpinned_placement_target(target: &PlacementTarget) -> PlacementTarget {
     match target {
-        Target::Any | Target::Member(_) => Target::Any,
-        Target::Group(group) => Target::Group(group.clone()),
+        PlacementTarget::Any | PlacementTarget::Member(_) => PlacementTarget::Any,
+        PlacementTarget::Group(group) => PlacementTarget::Group(group.clone()),
     }
 }
 
 /// Whether the guest keeps running, or stays paused, while the instance is moved.
-pub(crate) fn stays_running(view: &ClusterState, instance: &Instance) -> bool {
+pub(crate) fn moves_without_stopping(view: &ClusterState, instance: &Instance) -> bool {
     view.can_move_unstopped(instance) && !view.instance_group_of(instance).has_several_instances()
 }
 
 /// Says why an instance cannot return to `origin`, the member from which it was evacuated.
 pub(super) fn return_blocker(view: &ClusterState, instance: &Instance, origin: NodeId) -> Option<String> {
-    if let Some(reason) = paused_blocker(view, instance) {
+    if let Some(reason) = paused_guest_move_blocker(view, instance) {
         return Some(reason);
     }
     let may_restart = false;

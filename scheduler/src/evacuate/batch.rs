@@ -16,7 +16,7 @@ use basalt_model::keys::cluster::EVACUATION_PARALLELISM;
 use basalt_model::member::Member;
 use basalt_model::{Command, NodeId, Timestamp};
 
-use super::action::{Action, decide_action, return_blocker, stays_running};
+use super::action::{Action, decide_action, moves_without_stopping, return_blocker};
 use super::capacity::TargetChooser;
 use super::next::{Next, next_for_evacuation, next_for_restore};
 use super::{Planner, evacuate_command, runs_or_will_run};
@@ -82,7 +82,7 @@ impl Planner<'_> {
         let (mut chooser, placement_requests) = TargetChooser::new(self.view, self.liveness, &instances);
         let instance_actions = instances.iter().zip(placement_requests).map(|(instance, request)| {
             let planned_target = self.destinations.target_for(member.id, instance.id);
-            decide_action(self.view, instance, mode, || chooser.find(instance, &request?, planned_target))
+            decide_action(self.view, instance, mode, || chooser.allocate_target(instance, &request?, planned_target))
         });
         let instance_actions: Vec<Action<NodeId>> = instance_actions.collect();
         let current_batch = instances.into_iter().zip(instance_actions).skip(leaving_instances.len());
@@ -115,7 +115,7 @@ impl Planner<'_> {
             Action::CannotMove(reason) => (Evacuation { failure: Some(reason.clone()), ..evacuation }, None),
             Action::Moves(_) => {
                 let force = false;
-                let run_request = if stays_running(self.view, instance) { None } else { stop_request(force) };
+                let run_request = if moves_without_stopping(self.view, instance) { None } else { stop_request(force) };
                 (Evacuation { stage: Stage::Leaving { from, moves_away: true }, ..evacuation }, run_request)
             }
             Action::Stays { force, .. } if is_running => {
@@ -136,13 +136,13 @@ impl Planner<'_> {
             return Some(self.arrival_command(instance, &evacuation, failure));
         }
         if !self.view.is_online(owner) {
-            return Some(self.leave_behind(instance, &evacuation, owner));
+            return Some(self.leave_on_offline_member(instance, &evacuation, owner));
         }
         if let Some(reason) = return_blocker(self.view, instance, member.id) {
-            return Some(self.set_idle(instance, &evacuation, Some(reason)));
+            return Some(self.idle_command(instance, &evacuation, Some(reason)));
         }
         let is_running = runs_or_will_run(instance);
-        let must_stop = is_running && !stays_running(self.view, instance);
+        let must_stop = is_running && !moves_without_stopping(self.view, instance);
         let force = false;
         let run_request = must_stop.then(|| (Intent::Stopped, self.stop_mode(instance, force)));
         Some(evacuate_command(

@@ -13,7 +13,7 @@ use basalt_model::member::Member;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId, Timestamp};
 
-use super::action::{Action, decide_action, request_elsewhere};
+use super::action::{Action, decide_action, placement_request_for_move};
 use crate::capacity::{Candidate, ClusterCapacity};
 use crate::place::choose;
 use crate::{Request, filter, group};
@@ -78,7 +78,10 @@ pub(super) fn instance_actions<'a>(
         .map(|(instance, request)| {
             // An instance has a planned member only if the operator has confirmed a plan.
             let planned_target = view.planned_member(instance);
-            (instance, decide_action(view, instance, mode, || chooser.find(instance, &request?, planned_target)))
+            (
+                instance,
+                decide_action(view, instance, mode, || chooser.allocate_target(instance, &request?, planned_target)),
+            )
         })
         .collect()
 }
@@ -99,14 +102,15 @@ impl<'a> TargetChooser<'a> {
         liveness: &dyn Liveness,
         instances: &[&Instance],
     ) -> (Self, Vec<Result<Request, String>>) {
-        let requests: Vec<Result<Request, String>> = instances.iter().map(|i| request_elsewhere(view, i)).collect();
+        let requests: Vec<Result<Request, String>> =
+            instances.iter().map(|i| placement_request_for_move(view, i)).collect();
         let movable: Vec<Request> = requests.iter().flatten().cloned().collect();
         (TargetChooser { capacity: ClusterCapacity::new(view, liveness, &movable), groups: BTreeMap::new() }, requests)
     }
 
     /// Returns the target member for an instance: `planned_target` if it still has capacity, otherwise the best member.
     /// The instance's resources are subtracted from the remaining capacity of that member.
-    pub(super) fn find(
+    pub(super) fn allocate_target(
         &mut self,
         instance: &Instance,
         request: &Request,
@@ -142,7 +146,7 @@ fn allocate_group(
     let format_refusal =
         |reason: String| format!("the instances that share its storage volumes cannot move together: {reason}");
     let make_request = |i: &&Instance| {
-        request_elsewhere(capacity.view, i).map_err(|reason| format_refusal(format!("{}: {reason}", i.name)))
+        placement_request_for_move(capacity.view, i).map_err(|reason| format_refusal(format!("{}: {reason}", i.name)))
     };
     let requests = instances.iter().map(make_request).collect::<Result<Vec<_>, _>>()?;
     // The lowest rank wins: 0 for the preferred member, and 1 for all others.

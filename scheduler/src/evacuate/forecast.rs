@@ -6,7 +6,7 @@ use basalt_model::member::Duty;
 use basalt_model::port::Liveness;
 use basalt_model::{ClusterState, InstanceId, NodeId};
 
-use super::action::{Action, return_blocker, stays_running};
+use super::action::{Action, moves_without_stopping, return_blocker};
 use super::capacity::instance_actions;
 use super::{offline_reason, runs_or_will_run};
 use crate::{Request, filter};
@@ -111,7 +111,7 @@ fn forecast_action(view: &ClusterState, instance: &Instance, instance_action: Ac
     let blocker = blocker.or_else(|| target_obstacle(view, instance, &instance_action));
     let guest_effect = match &instance_action {
         _ if !runs_or_will_run(instance) => GuestEffect::Down,
-        Action::Moves(_) if stays_running(view, instance) && blocker.is_none() => GuestEffect::KeepsRunning,
+        Action::Moves(_) if moves_without_stopping(view, instance) && blocker.is_none() => GuestEffect::KeepsRunning,
         Action::Moves(_) | Action::Stays { .. } => GuestEffect::Stops,
         Action::CannotMove(_) => GuestEffect::KeepsRunning,
     };

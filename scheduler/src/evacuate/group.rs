@@ -9,7 +9,7 @@ use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{Instance, Intent};
 use basalt_model::{Command, NodeId};
 
-use super::action::request_elsewhere;
+use super::action::placement_request_for_move;
 use super::capacity::TargetChooser;
 use super::{Planner, StopProgress, abandon_move};
 
@@ -17,7 +17,7 @@ impl Planner<'_> {
     /// Moves a stopped instance once the rest of its group is stopped, too. `ordered_member` is the member that is
     /// being evacuated or restored. Returns the command that begins or abandons the move, or `None` if there is nothing
     /// to do for this instance yet.
-    pub(super) fn depart_stopped(
+    pub(super) fn move_stopped_instance(
         &self,
         instance: &Instance,
         evacuation: &Evacuation,
@@ -40,9 +40,9 @@ impl Planner<'_> {
         } else if group.has_several_instances() {
             let (mut chooser, _requests) = TargetChooser::new(self.view, self.liveness, &group.instances);
             let planned_target = self.destinations.target_for(ordered_member, instance.id);
-            // `request_elsewhere` builds the placement request for any member other than the instance's current one.
-            match request_elsewhere(self.view, instance)
-                .and_then(|request| chooser.find(instance, &request, planned_target))
+            // `placement_request_for_move` builds the placement request for any member other than the instance's current one.
+            match placement_request_for_move(self.view, instance)
+                .and_then(|request| chooser.allocate_target(instance, &request, planned_target))
             {
                 Ok(to) => Some(to),
                 Err(reason) => return Some(abandon_move(instance, evacuation, &reason, self.now)),

@@ -6,7 +6,7 @@ use basalt_model::instance::{Intent, Phase};
 use basalt_model::member::Duty;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolStatus};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{Command, MemberName, NetworkName, NodeId, testing};
 use basalt_scheduler::{forecast, forecast_restore};
 use serde_json::json;
@@ -44,7 +44,11 @@ fn what_can_move_moves_and_comes_back() {
             (None, &None),
             "{name}"
         );
-        assert_eq!(world.get(name).placement_target, Target::Member(MemberName::new("node1").unwrap()), "{name}");
+        assert_eq!(
+            world.get(name).placement_target,
+            PlacementTarget::Member(MemberName::new("node1").unwrap()),
+            "{name}"
+        );
     }
 }
 

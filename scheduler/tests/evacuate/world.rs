@@ -6,7 +6,7 @@ use basalt_model::instance::{Instance, Intent, Kind, LiveStage, Phase, Placement
 use basalt_model::member::{Health, Member};
 use basalt_model::pool::{Pool, PoolStatus};
 use basalt_model::port::{Liveness, Load};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::{CustomVolume, Origin};
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, InstanceName, MemberName, NodeId, Rejected, Timestamp,
@@ -58,7 +58,7 @@ impl World {
     pub(crate) fn add(&mut self, name: &str, node: u64, runs: bool, config: Value, devices: Value) -> InstanceId {
         let id = InstanceId(uuid::Uuid::from_u128(self.0.instances.len() as u128 + 1));
         let mut instance = Instance { id, ..testing::instance(name) };
-        instance.placement_target = Target::Member(MemberName::new(format!("node{node}")).unwrap());
+        instance.placement_target = PlacementTarget::Member(MemberName::new(format!("node{node}")).unwrap());
         instance.desired_run.intent = if runs { Intent::Running } else { Intent::Stopped };
         instance.spec.config = serde_json::from_value(config).unwrap();
         instance.spec.devices = serde_json::from_value(devices).unwrap();

@@ -8,10 +8,10 @@ use basalt_model::limit::{Cpu, parse_bytes, parse_cpu, parse_memory};
 use basalt_model::member::{Duty, Health, Member};
 use basalt_model::pool::PoolStatus;
 use basalt_model::port::{Liveness, Load};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::map;
 use basalt_model::{ClusterState, Epoch, GroupName, MemberName, NodeId, PoolName, Timestamp};
-use basalt_scheduler::{Decision, Ledger, Request, next_placements, next_placements_with, place};
+use basalt_scheduler::{Decision, Ledger, Request, next_placements, next_placements_with_ledger, place};
 use proptest::prelude::*;
 
 use super::{GIB, Heard, add, cluster, instance, member, root_of, set};
@@ -48,7 +48,7 @@ struct Demand {
     memory: Option<&'static str>,
     cpu: Option<&'static str>,
     size: Option<&'static str>,
-    target: Target,
+    target: PlacementTarget,
     deleted: bool,
 }
 
@@ -62,9 +62,9 @@ prop_compose! {
         deleted in prop::bool::weighted(0.1),
     ) -> Demand {
         let target = match target {
-            0 => Target::Member(MemberName::new("node1").unwrap()),
-            1 => Target::Group(GroupName::new("fast").unwrap()),
-            _ => Target::Any,
+            0 => PlacementTarget::Member(MemberName::new("node1").unwrap()),
+            1 => PlacementTarget::Group(GroupName::new("fast").unwrap()),
+            _ => PlacementTarget::Any,
         };
         Demand { owner, memory, cpu, size, target, deleted }
     }
@@ -123,9 +123,9 @@ fn fits(state: &ClusterState, heard: &Heard, node: NodeId, wanted: &Instance, fr
         devices["root"].get("size").map_or(0, |t| parse_bytes(t).unwrap())
     };
     let targeted = match (&wanted.placement_target, member.config["scheduler.instance"].as_str()) {
-        (Target::Member(name), _) => *name == member.name,
-        (Target::Group(group), mode) => member.groups.contains(group) && mode != "manual",
-        (Target::Any, mode) => matches!(mode, "" | "all"),
+        (PlacementTarget::Member(name), _) => *name == member.name,
+        (PlacementTarget::Group(group), mode) => member.groups.contains(group) && mode != "manual",
+        (PlacementTarget::Any, mode) => matches!(mode, "" | "all"),
     };
     let here: Vec<&Instance> = state.instances_owned_by(node).collect();
     let living: u64 = here.iter().filter(|i| i.desired_run.intent != Intent::Deleted).map(|i| memory_of(i)).sum();
@@ -191,7 +191,7 @@ proptest! {
             set(&mut new, "limits.memory", ["", "25%", "3GiB"][which % 3]);
             root_of(&mut new, "30GiB");
             add(&mut state, new);
-            let decisions = next_placements_with(&mut ledger, &state, &heard, usize::MAX);
+            let decisions = next_placements_with_ledger(&mut ledger, &state, &heard, usize::MAX);
             prop_assert_eq!(&decisions, &next_placements(&state, &heard, usize::MAX));
             let id = *state.instances.keys().nth(which % state.instances.len()).unwrap();
             let node = *state.members.keys().nth(which % state.members.len()).unwrap();

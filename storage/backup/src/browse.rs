@@ -11,7 +11,7 @@ use basalt_model::VolumeId;
 use basalt_port::backup_targets::{StoredContent, StoredFile};
 use basalt_port::files::{FileAttributes, FileError, FileKind, MAX_LINKS};
 use basalt_runtime::error_chain;
-use basalt_storage::Guid;
+use basalt_storage::StateGuid;
 use basalt_storage::catalog::{Content, Entry};
 use basalt_types::backup_file::Index;
 use basalt_types::file_name;
@@ -29,13 +29,13 @@ pub struct Mount {
     pub source_path: PathBuf,
     /// The backup of the volume: the id of its series, which has the form of a volume id, and the GUID of the backup in
     /// that series. `None` if the volume was left out of the backup.
-    pub backup: Option<(VolumeId, Guid)>,
+    pub backup: Option<(VolumeId, StateGuid)>,
 }
 
 impl Mount {
     /// Returns the disks of the instance in a backup, whose `index` describes the instance and lists its volumes. The
     /// backup of a storage volume has only that volume.
-    pub fn list(backup: (VolumeId, Guid), index: &Index) -> Vec<Mount> {
+    pub fn list(backup: (VolumeId, StateGuid), index: &Index) -> Vec<Mount> {
         let devices = index.config.container.iter().flat_map(|instance| &instance.expanded_devices);
         let disks = devices.filter(|(_, device)| device.get("type").is_some_and(|kind| kind == "disk"));
         let attached_mounts = disks.filter_map(|(name, device)| {

@@ -5,7 +5,7 @@ mod last_good;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_model::backup_target::Contents;
+use basalt_model::backup_target::CheckedContents;
 use basalt_model::volume::Record;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_runtime::metrics::counter;
@@ -27,7 +27,7 @@ pub struct BackupMetrics {
     /// Time of the last good backup of each series.
     succeeded_at: IntGaugeVec,
     /// What was last read from the targets about the good and the damaged backups of each volume.
-    last_good: Arc<Mutex<BTreeMap<SeriesKey, Contents>>>,
+    last_good: Arc<Mutex<BTreeMap<SeriesKey, CheckedContents>>>,
 }
 
 impl BackupMetrics {
@@ -80,7 +80,7 @@ impl BackupMetrics {
                 let trial_secs = i64::try_from(last_trial.ended_at.secs()).unwrap_or(i64::MAX);
                 self.is_verified
                     .with_label_values(&[backup_target.name.as_str()])
-                    .set(view.failed_trials(backup_target).is_empty().into());
+                    .set(view.failed_trial_restores(backup_target).is_empty().into());
                 self.verified_at.with_label_values(&[backup_target.name.as_str()]).set(trial_secs);
             }
             // The instances and storage volumes of this member that are backed up to this target.
@@ -93,7 +93,7 @@ impl BackupMetrics {
 
     /// Sets the gauge for the last good backup of a series. `key` is the volume and its backup target. `contents` is
     /// what was last read from the target, and is ignored if a backup has been made since.
-    fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, contents: Option<&Contents>) {
+    fn set_last_success(&self, view: &ClusterState, key: &SeriesKey, contents: Option<&CheckedContents>) {
         let (volume_id, target_name) = key;
         let Some(volume) = view.volume(*volume_id) else { return };
         let name = match volume.record {
@@ -131,7 +131,11 @@ mod tests {
         let key = (source, nas);
         let second = |number: u64| Timestamp(number * 1_000_000);
         let contents = |newest, last_good: Option<u64>| {
-            Some(Contents { as_of_backup_at: second(newest), last_good_at: last_good.map(second), damaged_count: 0 })
+            Some(CheckedContents {
+                as_of_backup_at: second(newest),
+                last_good_at: last_good.map(second),
+                damaged_count: 0,
+            })
         };
         for (newest, target_contents, expected_seconds) in [
             (Timestamp::NEVER, None, 5),

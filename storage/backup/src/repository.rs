@@ -20,7 +20,7 @@
 //! **Chains** of incremental backups follow the calendar. The first backup of a month is a full backup. The first
 //! backup of a week is based on the month's first backup, the first backup of a day on the week's first backup, and any
 //! other backup on the day's first backup. So a restore reads at most four backups, and the bases are the backups that
-//! retention keeps longest. A state is identified by its [`Guid`], which stays the same when the volume moves. A
+//! retention keeps longest. A state is identified by its [`StateGuid`], which stays the same when the volume moves. A
 //! description is enough to find the changes, so no snapshot is kept in the pool between two backups.
 //!
 //! **Invariants.** A backup is either complete or does not exist. A backup is never removed before those that depend on
@@ -49,7 +49,7 @@ use std::sync::Arc;
 
 use basalt_model::backup_target::Retention;
 use basalt_model::{Timestamp, VolumeId};
-use basalt_storage::{Error, ErrorKind, Guid};
+use basalt_storage::{Error, ErrorKind, StateGuid};
 
 use crate::store::{ERROR_SUBJECT, ObjectStore};
 use chain::expired_backups;
@@ -57,7 +57,7 @@ pub use files::SavedFiles;
 pub use group::{belongs_to, is_volume_series, volume_series};
 pub use key::Key;
 pub use manifest::{BackupEntry, Manifest};
-pub use save::{Draft, Source};
+pub use save::{Source, UncommittedBackup};
 
 /// Name of the marker object, which is written first. A key that decrypts it is the repository's key.
 const MARKER_OBJECT: &str = "basalt-vault";
@@ -170,7 +170,7 @@ impl Repository {
 
     /// Removes one backup. Succeeds if it does not exist, and fails with [`Error::Busy`] if other backups are based on
     /// it.
-    pub async fn remove(&self, series: VolumeId, guid: Guid) -> Result<(), Error> {
+    pub async fn remove(&self, series: VolumeId, guid: StateGuid) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
         let dependent_backup = backups.iter().find(|backup| backup.base == Some(guid));
         if let Some(dependent_backup) = dependent_backup {

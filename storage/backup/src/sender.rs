@@ -33,7 +33,7 @@ use basalt_pools::Pools;
 use basalt_runtime::clock::Clock;
 use basalt_runtime::{Backoff, Shutdown, error_chain};
 use basalt_storage::delta::State;
-use basalt_storage::{Error, ErrorKind, Guid, Point, Progress};
+use basalt_storage::{Error, ErrorKind, Point, Progress, StateGuid};
 use basalt_types::backup_file::Index;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -46,7 +46,7 @@ use crate::targets::BackupTargets;
 /// Maximum number of concurrent backups.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// Unit of the delays between retries, and the longest delay between two updates of the metrics.
-const BASE_DELAY: Duration = Duration::from_secs(1);
+const DELAY_UNIT: Duration = Duration::from_secs(1);
 /// Number of attempts of a backup if its target cannot be reached.
 const MAX_ATTEMPTS: u32 = 3;
 
@@ -104,7 +104,7 @@ impl Sender {
     async fn send_due_backups(&self) {
         // After a restart, the local view may still show runs that have ended.
         while self.cluster.linearizable().await.is_err() {
-            tokio::time::sleep(BASE_DELAY).await;
+            tokio::time::sleep(DELAY_UNIT).await;
         }
         let mut runs = FuturesUnordered::new();
         let mut busy_series = BTreeSet::new();
@@ -141,7 +141,7 @@ impl Sender {
             let started_at = tokio::time::Instant::now();
             self.metrics.update_gauges(&view, self.cluster.raft_status().local_id);
             // An update visits all instances. Sleeping 100 times as long as it took limits updates to 1 % of the time.
-            tokio::time::sleep((100 * started_at.elapsed()).clamp(BASE_DELAY / 20, BASE_DELAY)).await;
+            tokio::time::sleep((100 * started_at.elapsed()).clamp(DELAY_UNIT / 20, DELAY_UNIT)).await;
             self.cluster.changed_since(view.version).await;
         }
     }
@@ -149,7 +149,7 @@ impl Sender {
     /// Deletes what remains of the restores and trial restores (tests of backups) that a restart of this member has
     /// interrupted.
     async fn clean_up(&self) {
-        let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
+        let mut backoff = Backoff::new(DELAY_UNIT, 30 * DELAY_UNIT);
         loop {
             if let Ok(view) = self.cluster.linearizable().await {
                 let local_member = self.cluster.raft_status().local_id;
@@ -200,7 +200,7 @@ impl Sender {
             self.metrics.failures.inc();
             tracing::warn!(volume = %key.0, backup_target = %key.1, why = reason, "a backup has failed");
         }
-        let mut backoff = Backoff::new(BASE_DELAY, 30 * BASE_DELAY);
+        let mut backoff = Backoff::new(DELAY_UNIT, 30 * DELAY_UNIT);
         loop {
             let backup_target = key.1.clone();
             let ended_at = self.clock.now();
@@ -221,7 +221,7 @@ impl Sender {
     }
 
     async fn send_with_retries(&self, key: &SeriesKey, id: SnapshotId) -> Result<(), Error> {
-        let mut backoff = Backoff::new(10 * BASE_DELAY, 60 * BASE_DELAY);
+        let mut backoff = Backoff::new(10 * DELAY_UNIT, 60 * DELAY_UNIT);
         let mut attempt = 1;
         loop {
             match self.send(key, id).await {
@@ -301,7 +301,7 @@ impl Sender {
     ) -> Result<(Source, Vec<Source>), Error> {
         let pending_backup = PendingBackup::find(view, key, id, self.cluster.raft_status().local_id)
             .ok_or_else(|| cancelled_error(key))?;
-        let guid = Guid::from(id);
+        let guid = StateGuid::from(id);
         let mut volumes = Vec::new();
         let mut index = (self.describe)(view, pending_backup.backup).ok_or_else(|| cancelled_error(key))?;
         for (backup, index_entry) in pending_backup.volumes.iter().zip(&mut index.volumes) {
@@ -320,7 +320,7 @@ impl Sender {
         view: &StateView,
         backup: &Backup,
         series: VolumeId,
-        guid: Guid,
+        guid: StateGuid,
         index: Index,
     ) -> Result<Source, Error> {
         let volume = backup.volume;
@@ -360,7 +360,7 @@ impl Sender {
         view: &StateView,
         backup_target: &Repository,
         key: &SeriesKey,
-        current_guid: Guid,
+        current_guid: StateGuid,
     ) -> Result<(), Error> {
         let (Some(series), Some(target)) = (view.backup_series.get(key), view.backup_targets.get(&key.1)) else {
             return Ok(());

@@ -21,7 +21,7 @@ mod secret;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use basalt_model::backup_target::{BackupTarget as Target, BackupTargetKind, Contents, Series};
+use basalt_model::backup_target::{BackupTarget as Target, BackupTargetKind, CheckedContents, Series};
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::level::LEVEL_11;
 use basalt_model::{BackupTargetName, Cluster, Command, NodeId, Timestamp, VolumeId, keys};
@@ -65,7 +65,11 @@ impl BackupTargets {
 
     /// Records in the cluster state what a target holds of a volume's series (its backups on that target). `None` makes
     /// the volume's owner check the series again. Returns whether the record was written.
-    pub(crate) async fn record_contents(&self, key: &(VolumeId, BackupTargetName), contents: Option<Contents>) -> bool {
+    pub(crate) async fn record_contents(
+        &self,
+        key: &(VolumeId, BackupTargetName),
+        contents: Option<CheckedContents>,
+    ) -> bool {
         if self.cluster.view().feature_level < LEVEL_11 {
             return false;
         }
@@ -105,7 +109,7 @@ impl BackupTargets {
     ///
     /// # Errors
     /// The key or the login is missing, invalid, or readable by others.
-    pub async fn check_files(&self, target: &Target) -> Result<(), Error> {
+    pub async fn check_key_files(&self, target: &Target) -> Result<(), Error> {
         if target.kind == BackupTargetKind::S3 {
             secret::read_login(&self.key_directory, &target.name).await?;
         }

@@ -19,8 +19,8 @@ use basalt_model::{Epoch, MemberName, PoolName, SnapshotId, Timestamp, VolumeId}
 use basalt_runtime::{CommandRunner, HostRunner, Invocation};
 use basalt_storage::shift::{ForeignIdMap, IdRange};
 use basalt_storage::{
-    Attached, Content, Error, ErrorKind, Native, NativeBuild, NewVolume, Point, Progress, StorageHost, Store, TreeView,
-    open_pool,
+    Attached, Content, Error, ErrorKind, NativeBuild, NativeStreams, NewVolume, Point, Progress, StorageHost, Store,
+    TreeView, open_pool,
 };
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -263,7 +263,7 @@ async fn a_vm_comes_back_with_its_hardware_and_its_secrets() {
 struct Recorded([Vec<u8>; 2]);
 
 #[async_trait]
-impl Native for Recorded {
+impl NativeStreams for Recorded {
     fn format(&self) -> &'static str {
         "btrfs"
     }

@@ -135,7 +135,7 @@ impl Chain {
 
     /// Refuses layers that refer to an external data file. The chain is opened as root, and an unprivileged QEMU
     /// process could have written the name of any host file into a layer's header.
-    pub fn refuse_external_data(&self) -> io::Result<()> {
+    pub fn refuse_external_data_files(&self) -> io::Result<()> {
         block_in_place(|| {
             for layer in self.layers().iter().filter(|layer| layer.format == Format::Qcow2) {
                 let path = self.path(layer);

@@ -40,7 +40,7 @@ impl Daemon {
         extra_args: &[String],
     ) -> io::Result<Self> {
         // A qcow2 header may name any file of the host as its external data file, which the daemon would open as root.
-        chain.refuse_external_data()?;
+        chain.refuse_external_data_files()?;
         let (block_nodes, _top_node_name) = chain.nodes(writable, Cache::default());
         // Options take effect in order, so the QMP monitor answers only after all other options have succeeded.
         let command = Invocation::new("sh")

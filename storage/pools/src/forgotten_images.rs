@@ -13,7 +13,7 @@ const FORGOTTEN_DIRECTORY: &str = "forgotten";
 const CHECKED_VERSION_FILE: &str = "checked-at";
 
 /// Whether the cluster state may have been recovered since the images in `directory` were last checked.
-pub(crate) async fn follows_recovery(directory: &Path, version: Version) -> bool {
+pub(crate) async fn may_be_recovered_since_last_check(directory: &Path, version: Version) -> bool {
     let checked_version = tokio::fs::read_to_string(directory.join(CHECKED_VERSION_FILE)).await.unwrap_or_default();
     version.may_be_recovered_since(Version(checked_version.parse().unwrap_or_default()))
 }

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pools_on_files_of_their_own_are_asked_to_grow() {
+    fn only_pools_on_managed_loop_files_get_a_grow_hint() {
         let mut state = ClusterState::default();
         let mut first = testing::member(NodeId(1), "node1");
         first.announced.storage_drivers = testing::map(&[("zfs", "2.2.2-1")]);

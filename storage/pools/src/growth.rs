@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn little_space_is_reported_in_steps() {
+    fn low_space_is_reported_at_each_threshold_with_hysteresis() {
         let mut growth = Growth::default();
         let now = Instant::now();
         for (free, reported) in [

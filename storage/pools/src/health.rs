@@ -90,7 +90,7 @@ impl PoolWatch {
                 () = shutdown.cancelled() => return,
                 Some((name, result)) = checks.next() => finish_check(&mut monitors, &name, result),
                 _ = tick.tick() => {
-                    for (name, store) in self.record_space(&mut monitors) {
+                    for (name, store) in self.record_space_and_find_due_pools(&mut monitors) {
                         let cluster = Arc::clone(&self.cluster);
                         let state_dir = self.pools.host().state_dir.clone();
                         checks.push(async move { (name.clone(), check_pool(&*cluster, &name, &store, state_dir).await) });
@@ -102,7 +102,10 @@ impl PoolWatch {
     }
 
     /// Records the space measurements of all open pools. Returns the pools that are due for a health check.
-    fn record_space(&self, monitors: &mut BTreeMap<PoolName, PoolMonitor>) -> Vec<(PoolName, Store)> {
+    fn record_space_and_find_due_pools(
+        &self,
+        monitors: &mut BTreeMap<PoolName, PoolMonitor>,
+    ) -> Vec<(PoolName, Store)> {
         let now = Instant::now();
         let open_pools = self.pools.ready_pools();
         let space = self.space.free_and_total();

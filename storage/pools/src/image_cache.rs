@@ -243,7 +243,7 @@ impl ImageCache {
     pub async fn sweep(&self, cluster: &dyn Cluster, pools: &Pools, view: &StateView) {
         // After a disaster recovery, the replicated state may lack images that no user has deleted. Their files are
         // set aside instead of being removed.
-        if forgotten_images::follows_recovery(self.store.directory(), view.version).await
+        if forgotten_images::may_be_recovered_since_last_check(self.store.directory(), view.version).await
             && let Err(error) = self.preserve_forgotten(cluster).await
         {
             tracing::warn!(error, "cannot keep the images that a recovered state lacks; removing none yet");
@@ -299,10 +299,10 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Nobody;
+    struct FailingFetcher;
 
     #[async_trait]
-    impl ImageFetcher for Nobody {
+    impl ImageFetcher for FailingFetcher {
         async fn fetch(&self, _: &Image, _: NodeId, _: &ImageStore) -> Result<(), String> {
             Err("nobody has it".into())
         }
@@ -313,7 +313,7 @@ mod tests {
     }
 
     /// Returns a state in which these projects have the image.
-    fn had_by(projects: &[&str]) -> StateView {
+    fn view_with_image_in_projects(projects: &[&str]) -> StateView {
         let mut state = ClusterState::default();
         for project in projects {
             let project = ProjectName::new(*project).unwrap();
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn nothing_is_removed_while_somebody_works_on_it() {
         let dir = tempfile::tempdir().unwrap();
-        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
+        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(FailingFetcher));
         let pool = PoolName::new("fast").unwrap();
         let other = testing::fingerprint("b");
         for locked_pool in [None, Some(&pool)] {
@@ -344,12 +344,12 @@ mod tests {
     #[test]
     fn files_are_kept_for_the_project_that_awaits_them() {
         let dir = tempfile::tempdir().unwrap();
-        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(Nobody));
+        let image_cache = ImageCache::new(ImageStore::new(dir.path()), Arc::new(FailingFetcher));
         // `before` and `after` are the projects that have the image when its protection begins, and later.
         let stays_protected = |before: &[&str], after: &[&str]| {
             image_cache.pending.lock().clear();
-            image_cache.protect(fingerprint(), &had_by(before));
-            image_cache.release_registered(&had_by(after));
+            image_cache.protect(fingerprint(), &view_with_image_in_projects(before));
+            image_cache.release_registered(&view_with_image_in_projects(after));
             !image_cache.pending.lock().is_empty()
         };
         assert!(stays_protected(&[], &[]));

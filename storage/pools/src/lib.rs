@@ -231,8 +231,8 @@ impl Pools {
         self.reported_pools.lock().remove(name);
         let Some(pool) = view.pools.get(name) else { return self.remove_undefined(cluster, local_member, name).await };
         let previous_state = self.states.lock().get(name).cloned();
-        if let Some(previous_state) =
-            previous_state.filter(|previous_state| has_other_storage(previous_state.definition(), pool, local_member))
+        if let Some(previous_state) = previous_state
+            .filter(|previous_state| was_recreated_on_other_storage(previous_state.definition(), pool, local_member))
         {
             self.remove_data(cluster, local_member, name, &previous_state).await;
             self.states.lock().remove(name);
@@ -307,7 +307,8 @@ impl Pools {
             let view = cluster.view();
             // If the pool's definition has changed in the meantime, another pass follows.
             let current_pool = view.pools.get(&pool.name).filter(|current_pool| {
-                is_same_definition(current_pool, pool) && !has_other_storage(pool, current_pool, local_member)
+                is_same_definition(current_pool, pool)
+                    && !was_recreated_on_other_storage(pool, current_pool, local_member)
             });
             let Some(current_pool) = current_pool else { return };
             if current_pool
@@ -379,7 +380,7 @@ impl PoolState {
 
 /// Whether a pool was deleted and created again on other storage before this host noticed. An update always increases a
 /// pool's generation, so a different storage location without a higher generation must belong to a new pool.
-fn has_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
+fn was_recreated_on_other_storage(previous_pool: &Pool, pool: &Pool, local_member: NodeId) -> bool {
     let storage_location = |pool: &Pool| {
         let mut config = config_of(pool, local_member);
         // The location is set by the keys that may differ between members (`is_member_specific`), and by those of Ceph.

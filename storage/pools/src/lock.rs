@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn snapshots_come_and_go_while_a_volume_is_lent() {
+    async fn only_compatible_modes_are_held_together() {
         // "lend" stands for the mode `export`.
         const KINDS: [&str; 5] = ["read", "lend", "estimate", "snapshot", "write"];
         let locks = Locks::default();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_loan_is_recalled_for_the_whole_volume_only() {
+    async fn only_a_writer_recalls_an_export() {
         let locks = Locks::default();
         let lock = || locks.for_volume(VolumeId(uuid::Uuid::nil()));
         let _exported = lock().lock_for_export().await;

@@ -107,7 +107,7 @@ fn local_member(cluster: &Arc<dyn Cluster>, pool: &Pool) -> Member {
     // The kernel client is Ceph's RBD driver in the kernel, which maps images as block devices.
     let may_use_kernel_client = std::env::var_os("BASALT_NO_RBD_MAP").is_none_or(|value| value.is_empty());
     Member {
-        cluster: cluster.view().cluster_id,
+        cluster_id: cluster.view().cluster_id,
         node,
         custodian,
         ceph_config_file: std::env::var("CEPH_CONF").ok(),

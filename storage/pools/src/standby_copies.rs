@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_without_its_disk_counts_but_is_not_known_to_be_current() {
+    fn a_record_without_a_disk_generation_has_an_age_but_no_recovery_point() {
         let dir = tempfile::tempdir().unwrap();
         let web = basalt_model::testing::instance("web");
         std::fs::write(dir.path().join(web.id.to_string()), r#"{"moment":{"at":1,"uptime":1},"boot":null}"#).unwrap();

@@ -107,7 +107,7 @@ impl LockedVolume<'_> {
         // A crash may have left parts of an earlier export.
         export.force_close().await?;
         if manifest.is_writable() {
-            let earlier_watchers = self.retire_clients().await?;
+            let earlier_watchers = self.unregister_exited_clients().await?;
             return self.export_and_record_client(image, &earlier_watchers).await;
         }
         let snapshot = None;
@@ -130,7 +130,7 @@ impl LockedVolume<'_> {
     /// Closes a volume, unless it is in use. Use cannot be detected if QEMU opens the image directly.
     pub(crate) async fn detach(&self) -> Result<(), Error> {
         self.export().close().await?;
-        self.retire_clients().await.map(drop)
+        self.unregister_exited_clients().await.map(drop)
     }
 
     /// Writes the file that tells QEMU how to open the image directly, and returns its path.

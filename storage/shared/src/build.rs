@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use basalt_model::volume::Custody;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_storage::{
-    Attached, Build, BuildStart, Content, Error, Guid, NewVolume, Owner, Point, Progress, Selection, Streams, disk,
-    make_empty, shift,
+    Attached, Build, BuildStart, Content, Error, NewVolume, Point, Progress, Selection, StateGuid, Streams,
+    VolumePurpose, disk, make_empty, shift,
 };
 
 use crate::SharedPool;
@@ -192,7 +192,7 @@ impl SharedBuild {
                 return Err(Error::not_found(format!("volume {}, which was deleted meanwhile,", new_volume.id)));
             }
             let epoch = new_volume.epoch;
-            let is_custom = new_volume.belongs_to == Owner::Custom;
+            let is_custom = new_volume.belongs_to == VolumePurpose::Custom;
             let content = new_volume.content;
             // In a shared pool, `is_layered` means that QEMU opens the image with its own storage client.
             let is_opened_by_qemu = new_volume.is_layered;
@@ -236,7 +236,7 @@ impl Build for SharedBuild {
         }
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         let old_manifest = self.draft.scratch.pool.records.get(self.new_volume.id).and_then(|record| record.manifest);
         let kept_snapshots = match &old_manifest {
             Some(old_manifest) if self.is_refresh => old_manifest.snapshots.as_slice(),

@@ -20,7 +20,7 @@ use serde_json::Value;
 pub(crate) use settings::Settings;
 
 use crate::backend::{Backend, Blocklist, Fence, KernelClient};
-use crate::link::{LONG_DEADLINE, Outage, StorageLink};
+use crate::link::{LONG_CALL_TIMEOUT, Outage, StorageLink};
 use crate::manifest::State;
 
 const OUTAGE: Outage = Outage { fault: "Ceph does not respond", advice: "check `ceph status` on this member" };
@@ -142,7 +142,7 @@ impl Backend for Ceph {
         if parent.ancestor_count < MAX_ANCESTORS {
             return Ok(parent.ancestor_count + 1);
         }
-        self.run("flatten image", self.rbd_command(&["flatten", image, "--no-progress"]).time_limit(LONG_DEADLINE))
+        self.run("flatten image", self.rbd_command(&["flatten", image, "--no-progress"]).time_limit(LONG_CALL_TIMEOUT))
             .await
             .map(|_| 0)
     }
@@ -150,7 +150,7 @@ impl Backend for Ceph {
     async fn set_image_size(&self, image: &str, size: u64) -> Result<(), Error> {
         let command =
             self.rbd_command(&["resize", image, &format!("--size={size}B"), "--allow-shrink", "--no-progress"]);
-        self.run("resize image", command.time_limit(LONG_DEADLINE)).await.map(drop)
+        self.run("resize image", command.time_limit(LONG_CALL_TIMEOUT)).await.map(drop)
     }
 
     async fn grow_image(&self, image: &str, size: u64) -> Result<(), Error> {
@@ -176,7 +176,8 @@ impl Backend for Ceph {
     /// Returns the bytes of the RADOS objects that the image and its snapshots have written, excluding its parent.
     async fn image_usage(&self, image: &str) -> Result<u64, Error> {
         let step = "measure image";
-        let json = self.run(step, self.rbd_command(&["du", image, "--format=json"]).time_limit(LONG_DEADLINE)).await?;
+        let json =
+            self.run(step, self.rbd_command(&["du", image, "--format=json"]).time_limit(LONG_CALL_TIMEOUT)).await?;
         Ok(self.link.parse_json::<rbd::Usage>(step, &json)?.total())
     }
 
@@ -187,10 +188,11 @@ impl Backend for Ceph {
     /// Removes an image and its snapshots. An image with clones stays in Ceph's trash until its last clone is removed.
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         let purge_command = self.rbd_command(&["snap", "purge", image, "--no-progress"]);
-        self.run_if_exists("remove snapshots", purge_command.time_limit(LONG_DEADLINE)).await?;
+        self.run_if_exists("remove snapshots", purge_command.time_limit(LONG_CALL_TIMEOUT)).await?;
         let remove_command =
             self.rbd_command(&["rm", image, "--no-progress", "--rbd_move_parent_to_trash_on_remove=true"]);
-        let is_removed = self.run_if_exists("remove image", remove_command.time_limit(LONG_DEADLINE)).await?.is_some();
+        let is_removed =
+            self.run_if_exists("remove image", remove_command.time_limit(LONG_CALL_TIMEOUT)).await?.is_some();
         // `rbd` also reports a missing image if it cannot write to the trash, as in a full pool.
         if is_removed || !self.list_images().await?.iter().any(|listed_image| listed_image == image) {
             return Ok(());
@@ -214,6 +216,6 @@ impl Backend for Ceph {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.rbd_command(&["snap", "rm", &format!("{image}@{snapshot}"), "--no-progress"]);
-        self.run_if_exists("remove snapshot", command.time_limit(LONG_DEADLINE)).await.map(drop)
+        self.run_if_exists("remove snapshot", command.time_limit(LONG_CALL_TIMEOUT)).await.map(drop)
     }
 }

@@ -25,7 +25,7 @@ impl SharedPool {
         let volume = self.lock_and_claim(id, Access::Open).await?;
         // An interrupted resize may have left the image exported.
         volume.export().force_close().await?;
-        volume.retire_clients().await
+        volume.unregister_exited_clients().await
     }
 
     /// Records QEMU's client, which must not write before this has succeeded.
@@ -44,7 +44,7 @@ impl LockedVolume<'_> {
     }
 
     /// Removes the keys of this host's clients, which must have exited. Returns the image's watchers.
-    pub(crate) async fn retire_clients(&self) -> Result<Vec<String>, Error> {
+    pub(crate) async fn unregister_exited_clients(&self) -> Result<Vec<String>, Error> {
         let (own_clients, watchers) = self.fence_killed_clients().await?;
         self.volume_register().remove(own_clients.iter().collect()).await?;
         Ok(watchers)

@@ -27,7 +27,7 @@ use basalt_storage::{Error, Space, StorageHost};
 use serde_json::{Value, json};
 
 use crate::backend::{Backend, Fence, KernelClient, foreign_owner_message};
-use crate::link::{LONG_DEADLINE, Outage, StorageLink};
+use crate::link::{LONG_CALL_TIMEOUT, Outage, StorageLink};
 use crate::manifest::State;
 use crate::random_suffix;
 
@@ -70,7 +70,7 @@ impl Directory {
     /// Returns the command that copies the file `from` to `to`. A crash may leave the copy incomplete.
     fn copy_command(&self, from: &str, to: &str) -> Invocation {
         let script = r#"rm -f "$2"; cp --reflink=auto "$1" "$2" && sync "$2" images || { rm -f "$2"; exit 1; }"#;
-        self.pool_command(script, &[from, to]).time_limit(LONG_DEADLINE)
+        self.pool_command(script, &[from, to]).time_limit(LONG_CALL_TIMEOUT)
     }
 
     /// Runs `stat --format FORMAT` on an image, and returns the `N` numbers that it prints.
@@ -215,7 +215,7 @@ impl Backend for Directory {
         let script = r#"truncate --no-create --size "$2" "$1"; sync "$1""#;
         self.run(
             "resize image",
-            self.pool_command(script, &[&image_path(image, None), &size.to_string()]).time_limit(LONG_DEADLINE),
+            self.pool_command(script, &[&image_path(image, None), &size.to_string()]).time_limit(LONG_CALL_TIMEOUT),
         )
         .await
         .map(drop)
@@ -245,7 +245,7 @@ impl Backend for Directory {
     async fn remove_image(&self, image: &str) -> Result<(), Error> {
         // Remove the snapshots first: only the image is listed, so a retry would not find leftover snapshots.
         let command = self.pool_command(r#"rm -f "$1"@*; rm -f "$1""#, &[&image_path(image, None)]);
-        self.run_without_queueing("remove image", command.time_limit(LONG_DEADLINE)).await
+        self.run_without_queueing("remove image", command.time_limit(LONG_CALL_TIMEOUT)).await
     }
 
     async fn take_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
@@ -258,6 +258,6 @@ impl Backend for Directory {
 
     async fn remove_snapshot(&self, image: &str, snapshot: &str) -> Result<(), Error> {
         let command = self.pool_command(r#"rm -f "$1""#, &[&image_path(image, Some(snapshot))]);
-        self.run_without_queueing("remove snapshot", command.time_limit(LONG_DEADLINE)).await
+        self.run_without_queueing("remove snapshot", command.time_limit(LONG_CALL_TIMEOUT)).await
     }
 }

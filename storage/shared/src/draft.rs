@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_model::{Epoch, SnapshotId};
 use basalt_runtime::{ignore_missing, spawn_blocking};
-use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, copy, disk, filesystem, make_directory};
+use basalt_storage::{Attached, Content, Error, ErrorKind, StateGuid, copy, disk, filesystem, make_directory};
 
 use crate::backend::Backend;
 use crate::export::{Export, Source};
@@ -264,7 +264,7 @@ impl Draft {
         self.state()
     }
 
-    pub(crate) async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<Snapshot, Error> {
+    pub(crate) async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<Snapshot, Error> {
         let state = self.seal().await?;
         let name = snapshot_name(id, self.epoch);
         self.backend().take_snapshot(&state.image, &name).await?;

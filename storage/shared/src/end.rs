@@ -11,7 +11,7 @@ use basalt_storage::StorageHost;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::export::{BUSY_PAUSE, find_daemons, is_mount_point, path_text};
+use crate::export::{BUSY_RETRY_INTERVAL, find_daemons, is_mount_point, path_text};
 use crate::mapping::Mapping;
 
 /// Timeout for each step of closing an export after the member's failover lease has expired.
@@ -80,7 +80,7 @@ async fn close_export(
         let is_forced = false;
         // `Ok(false)` means that the device is still busy.
         while matches!(mapping.unmap(runner, is_forced).await, Ok(false)) {
-            tokio::time::sleep(BUSY_PAUSE).await;
+            tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
         }
     };
     // If the mapping remains, the next member that claims the volume cuts off the mapping's access to the image.

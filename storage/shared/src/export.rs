@@ -29,7 +29,7 @@ pub(crate) use mount::is_mount_point;
 use mount::{Mount, find_mount};
 
 use crate::backend::Backend;
-use crate::link::LONG_DEADLINE;
+use crate::link::LONG_CALL_TIMEOUT;
 use crate::manifest::State;
 use crate::mapping::Mapping;
 
@@ -40,7 +40,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(15);
 /// Limits for retrying a busy device, which the kernel releases only a moment after the unmount.
 const BUSY_ATTEMPTS: usize = 50;
-pub(crate) const BUSY_PAUSE: Duration = Duration::from_millis(20);
+pub(crate) const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(crate) struct Export<'a> {
@@ -86,8 +86,9 @@ impl Export<'_> {
     pub(crate) fn is_up(&self) -> bool {
         block_in_place(|| {
             let pid = std::fs::read_to_string(self.directory.join("pid")).ok().and_then(|pid| pid.trim().parse().ok());
-            let is_served =
-                || pid.is_some_and(|pid| is_daemon(&self.directory, pid)) && is_mount_point(&self.fuse_file());
+            let is_served = || {
+                pid.is_some_and(|pid| is_daemon_of_export(&self.directory, pid)) && is_mount_point(&self.fuse_file())
+            };
             self.device().is_symlink() && (self.mapping().device().is_some() || is_served())
         })
     }
@@ -184,7 +185,7 @@ impl Export<'_> {
         } else {
             ["--".into(), path_text(&device)]
         };
-        self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).time_limit(LONG_DEADLINE)).await
+        self.backend.run_on_host("flush volume", Invocation::new("sync").args(args).time_limit(LONG_CALL_TIMEOUT)).await
     }
 
     /// Whether the export has failed permanently. Either the storage refuses reads, because it has blocked this
@@ -200,7 +201,7 @@ impl Export<'_> {
         if self
             .backend
             .runner()
-            .run(read_command.time_limit(LONG_DEADLINE))
+            .run(read_command.time_limit(LONG_CALL_TIMEOUT))
             .await
             .is_err_and(|error| error.exit_code().is_some())
         {
@@ -227,7 +228,7 @@ impl Export<'_> {
             {
                 return self.stop_daemon_and_unmap().await;
             }
-            tokio::time::sleep(BUSY_PAUSE).await;
+            tokio::time::sleep(BUSY_RETRY_INTERVAL).await;
         }
         // A container still has the file system mounted in its own namespace, so restore the host's mount.
         if let Some(Mount { is_writable }) = previous_mount {
@@ -303,7 +304,7 @@ fn pid_option(directory: &Path) -> String {
     format!("--pidfile={}", directory.join("pid").display())
 }
 
-fn is_daemon(directory: &Path, pid: u32) -> bool {
+fn is_daemon_of_export(directory: &Path, pid: u32) -> bool {
     let command_line = fs::read(format!("/proc/{pid}/cmdline"));
     let option = pid_option(directory);
     command_line
@@ -314,5 +315,5 @@ fn is_daemon(directory: &Path, pid: u32) -> bool {
 /// file.
 pub(crate) fn find_daemons(directory: &Path) -> io::Result<Vec<Process>> {
     let pids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    Ok(pids.filter(|pid| is_daemon(directory, *pid)).filter_map(Process::find).collect())
+    Ok(pids.filter(|pid| is_daemon_of_export(directory, *pid)).filter_map(Process::find).collect())
 }

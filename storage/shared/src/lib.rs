@@ -103,7 +103,7 @@ pub trait Custodian: Send + Sync + Debug {
 /// The member that opens a pool.
 #[derive(Debug, Clone)]
 pub struct Member {
-    pub cluster: Uuid,
+    pub cluster_id: Uuid,
     pub node: NodeId,
     pub custodian: Arc<dyn Custodian>,
     /// Path of a configuration file that replaces the default Ceph cluster's file.

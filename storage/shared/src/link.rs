@@ -10,7 +10,7 @@ use basalt_storage::{Error, StorageHost};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Time limit for a long call, which processes all data of a disk image. A call is one run of a host command.
-pub(crate) const LONG_DEADLINE: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of concurrent calls, for short and for long calls separately.
 const MAX_CONCURRENT_CALLS: usize = 8;
 
@@ -58,7 +58,7 @@ impl StorageLink {
 
     /// Waits until a command may run.
     pub(crate) async fn acquire_permit(&self, command: &Invocation) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        let semaphore = if command.time_limit == LONG_DEADLINE { &self.long_calls } else { &self.short_calls };
+        let semaphore = if command.time_limit == LONG_CALL_TIMEOUT { &self.long_calls } else { &self.short_calls };
         self.check_reachable()?;
         let permit = semaphore.acquire().await.ok();
         self.check_reachable().map(|()| permit)

@@ -3,7 +3,7 @@
 //! instances are created from.
 
 use basalt_model::{Epoch, SnapshotId};
-use basalt_storage::{Content, Error, Guid, Point};
+use basalt_storage::{Content, Error, Point, StateGuid};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +83,7 @@ pub(crate) struct Snapshot {
     /// overwrite it.
     pub(crate) name: String,
     /// Identifies the snapshot's content across pools.
-    pub(crate) guid: Guid,
+    pub(crate) guid: StateGuid,
     /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(rename = "begun")]
     pub(crate) started_at: i64,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use basalt_runtime::{CommandRunner, ExecError, Invocation, block_in_place, fs, ignore_missing};
 
-use crate::link::LONG_DEADLINE;
+use crate::link::LONG_CALL_TIMEOUT;
 
 const SYSFS_BUS: &str = "/sys/bus/rbd";
 const DEVICE_PREFIX: &str = "/dev/rbd";
@@ -67,7 +67,7 @@ impl Mapping<'_> {
             let file = if fs::exists(&single_major_file) { single_major_file } else { format!("{SYSFS_BUS}/remove") };
             let request = if is_forced { format!("{number} force") } else { number.clone() };
             let command = Invocation::new("tee").arg(file).stdin(request.as_bytes()).env("LC_ALL", "C");
-            match runner.run(command.time_limit(LONG_DEADLINE)).await {
+            match runner.run(command.time_limit(LONG_CALL_TIMEOUT)).await {
                 Err(error) if BUSY_MESSAGES.iter().any(|text| error.stderr().contains(text)) => return Ok(false),
                 Err(error) if self.has_image(&number) => return Err(error),
                 // The lease guard may have removed the device first.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use basalt_model::{Epoch, InstanceId, VolumeId};
 use basalt_runtime::{fs, ignore_missing};
 use basalt_storage::confined::Tree;
-use basalt_storage::{FoundVolume, Owner};
+use basalt_storage::{FoundVolume, VolumePurpose};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ impl Record {
 
     pub(crate) fn to_found_volume(&self, id: VolumeId) -> FoundVolume {
         let is_custom = self.manifest.as_ref().is_some_and(|manifest| manifest.is_custom_volume);
-        let owner = if is_custom { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
+        let owner = if is_custom { VolumePurpose::Custom } else { VolumePurpose::Instance(InstanceId(id.0)) };
         let epoch = self.stamped_epoch().unwrap_or_default();
         let is_complete = self.manifest.is_some();
         FoundVolume { id, belongs_to: owner, epoch, bytes_used: None, is_complete }

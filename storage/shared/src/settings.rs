@@ -43,7 +43,7 @@ impl Settings {
         };
         Ok(Settings {
             name: name.clone(),
-            marker_text: format!("pool {name} of Basalt cluster {}", member.cluster),
+            marker_text: format!("pool {name} of Basalt cluster {}", member.cluster_id),
             storage,
         })
     }

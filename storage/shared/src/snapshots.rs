@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::volume::ROOTFS;
-use basalt_storage::{Attached, Content, Error, ErrorKind, Guid, Point, Snapshots, TreeView, filesystem, shift};
+use basalt_storage::{Attached, Content, Error, ErrorKind, Point, Snapshots, StateGuid, TreeView, filesystem, shift};
 
 use crate::claim::Access;
 use crate::commit::LockedVolume;
@@ -35,7 +35,7 @@ impl LockedVolume<'_> {
         // `attach` mounts the file system, which also replays any journal that a failed member has left in it.
         let root = self.attach().await?.volume_directory().join(ROOTFS);
         // If a crash has interrupted a shift of the files' uids and gids, complete that shift.
-        self.run_blocking("finish id map", move || Ok(shift::finish_interrupted(&root))).await??;
+        self.run_blocking("finish id map", move || Ok(shift::finish_interrupted_shift(&root))).await??;
         // Record the freeze in advance, so that `thaw` also runs if freezing reports an error.
         self.pool.record_frozen(self.id);
         let snapshot_result = match self.export().set_frozen(true).await {
@@ -56,7 +56,7 @@ impl LockedVolume<'_> {
             let open_directory = directory.clone();
             // An open directory keeps the file system mounted.
             let open_directory = backend.run_blocking("view volume", move || File::open(open_directory)).await?;
-            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
+            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted_shift(&root)).await??;
             return Ok(TreeView::new(directory, id_map, Some(Box::new(open_directory))));
         }
         let snapshot = match point {
@@ -92,7 +92,7 @@ impl SharedPool {
             let is_writable = replays_journal;
             export.mount(is_writable).await?;
             let root = directory.join(ROOTFS);
-            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted(&root)).await??;
+            let id_map = spawn_blocking("read id map", move || shift::finish_interrupted_shift(&root)).await??;
             let view = TreeView::new(directory, id_map, Some(Box::new(scratch)));
             return Ok(view.with_start_time(snapshot.map(|snapshot| snapshot.started_at)));
         };
@@ -123,7 +123,7 @@ impl Snapshots for SharedPool {
         Ok(self.guids(id).await?.into_iter().map(|(snapshot, _)| snapshot).collect())
     }
 
-    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         let manifest = self.current_record(id).await?.and_then(|record| record.manifest);
         Ok(manifest
             .into_iter()

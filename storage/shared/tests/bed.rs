@@ -42,7 +42,7 @@ impl Hosts {
         let custodian = script.clone();
         let may_map = false;
         let member = Member {
-            cluster: Uuid::from_u128(1),
+            cluster_id: Uuid::from_u128(1),
             node: NodeId(node),
             custodian,
             ceph_config_file: conf,

@@ -155,7 +155,7 @@ async fn directories_of_others_and_those_that_are_not_mounted_are_refused() {
     let mut stranger = bed.host(2);
     let id = id();
     let store = host.open().await;
-    stranger.member.cluster = Uuid::from_u128(2);
+    stranger.member.cluster_id = Uuid::from_u128(2);
     stranger.remove().await.unwrap();
     assert!(refusal(stranger).await.contains("belongs to pool shared of Basalt cluster"));
     let local = bed.hosts.directory.path().to_str().unwrap();

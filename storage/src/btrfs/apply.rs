@@ -220,11 +220,11 @@ fn create_device(tree: &Tree, path: &Path, command: Command<'_>) -> io::Result<(
 mod tests {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
-    use super::super::stream::sample::{PARENT_UUID, STATE_UUID, Step, stream};
+    use super::super::stream::sample::{PARENT_UUID, STATE_UUID, SampleCommand, stream};
     use super::{Attribute as A, Kind as C, *};
 
     /// Applies an incremental stream with the commands `steps` to `directory`. `before` is a copy of the parent state.
-    fn change(directory: &Path, before: &Path, steps: &[Step<'_>]) -> io::Result<()> {
+    fn apply_steps(directory: &Path, before: &Path, steps: &[SampleCommand<'_>]) -> io::Result<()> {
         let is_incremental = true;
         let bytes = stream(is_incremental, steps);
         let mut stream = Stream::new(bytes.as_slice());
@@ -249,7 +249,7 @@ mod tests {
         let four = number(4);
         let owner = number(7);
         let mode = number(0o4711);
-        let steps: [Step<'_>; 14] = [
+        let steps: [SampleCommand<'_>; 14] = [
             (C::Unlink, &[(A::Path, b"old")]),
             (C::Directory, &[(A::Path, b"d")]),
             (C::File, &[(A::Path, b"o1")]),
@@ -286,7 +286,7 @@ mod tests {
             (C::Mode, &[(A::Path, b""), (A::Mode, &mode)]),
         ];
         std::fs::set_permissions(&directory, std::fs::Permissions::from_mode(0o700)).unwrap();
-        change(&directory, &before, &steps).unwrap();
+        apply_steps(&directory, &before, &steps).unwrap();
         assert_eq!(std::fs::read_to_string(directory.join("again")).unwrap(), "whanewwh");
         let found = std::fs::metadata(directory.join("d/f")).unwrap();
         assert_eq!((found.uid(), found.gid(), found.mode() & 0o7777, found.nlink()), (7, 4, 0o4711, 2));
@@ -321,17 +321,17 @@ mod tests {
                 (A::CloneLength, &[1, 0, 0, 0, 0, 0, 0, 0]),
             ];
             for step in [(C::Write, &write[..]), (C::Truncate, &size[..]), (C::Clone, &clone[..])] {
-                let result = change(&directory, &before, &[step]);
+                let result = apply_steps(&directory, &before, &[step]);
                 assert!(result.is_err(), "{step:?}");
             }
         }
         // The last two paths are stamp files.
         for path in [&b"folder/f"[..], b"../canary/f", absolute, b"volume.json", b"./record.json"] {
             for kind in [C::Unlink, C::File, C::Directory] {
-                assert!(change(&directory, &before, &[(kind, &[(A::Path, path)])]).is_err(), "{kind:?}");
+                assert!(apply_steps(&directory, &before, &[(kind, &[(A::Path, path)])]).is_err(), "{kind:?}");
             }
             let moved: [(A, &[u8]); 2] = [(A::Path, b"f"), (A::PathTo, path)];
-            assert!(change(&directory, &before, &[(C::Rename, &moved)]).is_err());
+            assert!(apply_steps(&directory, &before, &[(C::Rename, &moved)]).is_err());
         }
         assert_eq!(std::fs::read_to_string(canary.join("f")).unwrap(), "kept");
         assert_eq!(std::fs::read_dir(&canary).unwrap().count(), 1);

@@ -29,7 +29,7 @@ use super::stream::{Stream, StreamHeader, malformed_error};
 use super::subvolumes::{NestedSubvolume, Subvolumes};
 use crate::confined::Tree;
 use crate::dir::{Trees, make_directory};
-use crate::{Attached, Build, Error, Guid, NativeBuild, Progress};
+use crate::{Attached, Build, Error, NativeBuild, Progress, StateGuid};
 
 /// A volume under construction.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ impl Build for BtrfsBuild {
         self.build.begin_state(keeps_content, size).await
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         self.build.snapshot(id, guid).await?;
         self.state_uuids = vec![guid.0];
         Ok(())
@@ -66,7 +66,7 @@ impl NativeBuild for BtrfsBuild {
     async fn receive(
         &mut self,
         snapshot_id: SnapshotId,
-        guid: Guid,
+        guid: StateGuid,
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {

@@ -2,7 +2,7 @@
 //!
 //! A stream identifies its state (the snapshot that it contains) and its parent state by UUID. The kernel takes both
 //! UUIDs from the subvolumes, so they differ between copies of the same snapshot. Therefore each state is sent from a
-//! temporary snapshot whose received UUID is set to the state's [`Guid`], Basalt's id that all copies share. The
+//! temporary snapshot whose received UUID is set to the state's [`StateGuid`], Basalt's id that all copies share. The
 //! receiver can then use any copy of the parent state, wherever that copy came from.
 
 use std::ffi::OsStr;
@@ -25,7 +25,8 @@ use super::stream::Frame;
 use super::subvolumes::Subvolumes;
 use crate::dir::DirStore;
 use crate::{
-    BuildStart, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Snapshots, Streams, TreeView, transfer,
+    BuildStart, Error, NativeBuild, NativeStreams, NewVolume, Point, Progress, Snapshots, StateGuid, Streams, TreeView,
+    transfer,
 };
 
 /// Longest time for one stream.
@@ -76,7 +77,7 @@ impl BtrfsStreams {
         self.wants_v2 && *self.has_v2.get_or_init(probe).await
     }
 
-    async fn guid(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
+    async fn guid(&self, id: VolumeId, snapshot: SnapshotId) -> Result<StateGuid, Error> {
         let entry = self.store.guids(id).await?.into_iter().find(|(snapshot_id, _)| *snapshot_id == snapshot);
         entry.map(|(_, guid)| guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
@@ -142,12 +143,12 @@ impl BtrfsStreams {
 }
 
 #[async_trait]
-impl Native for BtrfsStreams {
+impl NativeStreams for BtrfsStreams {
     fn format(&self) -> &'static str {
         if self.wants_v2 { "btrfs-2" } else { "btrfs" }
     }
 
-    fn with_newer_format(&self) -> Option<Arc<dyn Native>> {
+    fn with_newer_format(&self) -> Option<Arc<dyn NativeStreams>> {
         Some(Arc::new(BtrfsStreams { wants_v2: true, ..self.clone() }))
     }
 
@@ -193,7 +194,12 @@ impl Native for BtrfsStreams {
 }
 
 /// Snapshots the subvolumes of a state into a new directory, and sets their received UUID to `guid`.
-fn snapshot_parts(subvolumes: &Subvolumes, view: &TreeView, guid: Guid, directory: &Path) -> io::Result<Vec<SendPart>> {
+fn snapshot_parts(
+    subvolumes: &Subvolumes,
+    view: &TreeView,
+    guid: StateGuid,
+    directory: &Path,
+) -> io::Result<Vec<SendPart>> {
     std::fs::create_dir(directory)?;
     let pool = subvolumes.open_file_system()?;
     let parent_directory = File::open(directory)?;

@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn references() {
+    fn root_references_are_parsed() {
         let content = [&7u64.to_le_bytes()[..], &2u64.to_le_bytes(), &4u16.to_le_bytes(), b"home"].concat();
         let item = |content: &[u8]| call::Item { offset: 300, content: content.to_vec() };
         let expected = NestedSubvolume { id: 300, parent_id: 256, directory_inode: 7, name: "home".into() };

@@ -54,7 +54,7 @@ struct ReceivedArgs {
 
 /// `struct btrfs_ioctl_fs_info_args`.
 #[repr(C)]
-struct Filesystem {
+struct FilesystemInfoArgs {
     devices: [u64; 2],
     id: [u8; 16],
     rest: [u64; 124],
@@ -113,7 +113,7 @@ const DESTROY: Opcode = opcode::write::<VolumeArgs>(BTRFS_IOCTL_MAGIC, 15);
 const SEARCH: Opcode = opcode::read_write::<SearchArgs>(BTRFS_IOCTL_MAGIC, 17);
 const SNAPSHOT: Opcode = opcode::write::<SnapshotArgs>(BTRFS_IOCTL_MAGIC, 23);
 const SET_FLAGS: Opcode = opcode::write::<u64>(BTRFS_IOCTL_MAGIC, 26);
-const GET_FILESYSTEM_INFO: Opcode = opcode::read::<Filesystem>(BTRFS_IOCTL_MAGIC, 31);
+const GET_FILESYSTEM_INFO: Opcode = opcode::read::<FilesystemInfoArgs>(BTRFS_IOCTL_MAGIC, 31);
 const SET_RECEIVED: Opcode = opcode::read_write::<ReceivedArgs>(BTRFS_IOCTL_MAGIC, 37);
 const CONTROL_QUOTAS: Opcode = opcode::read_write::<QuotaControl>(BTRFS_IOCTL_MAGIC, 40);
 const CHANGE_QUOTA_GROUP: Opcode = opcode::write::<QuotaGroup>(BTRFS_IOCTL_MAGIC, 42);
@@ -188,9 +188,9 @@ pub fn subvolume_info(directory: impl AsFd) -> io::Result<Subvolume> {
 
 /// The UUID of the file system of an open file.
 pub fn filesystem_id(file: impl AsFd) -> io::Result<[u8; 16]> {
-    let mut info = Filesystem { devices: [0; 2], id: [0; 16], rest: [0; 124] };
+    let mut info = FilesystemInfoArgs { devices: [0; 2], id: [0; 16], rest: [0; 124] };
     // SAFETY: this operation reads and writes one `struct btrfs_ioctl_fs_info_args`.
-    unsafe { ioctl::ioctl(file, Updater::<GET_FILESYSTEM_INFO, Filesystem>::new(&mut info))? };
+    unsafe { ioctl::ioctl(file, Updater::<GET_FILESYSTEM_INFO, FilesystemInfoArgs>::new(&mut info))? };
     Ok(info.id)
 }
 
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn found_items() {
+    fn search_results_are_parsed() {
         let item = |offset: u64, content: &[u8]| {
             let length = u32::try_from(content.len()).unwrap();
             // The kind, 156, is not read by the parser.

@@ -21,9 +21,9 @@ use super::layers::StateDirectory;
 use super::stamp::{SnapshotStamp, VolumeStamp};
 use super::store::make_empty;
 use super::temp::TempDirectory;
-use super::{DirStore, Inner, make_directory};
+use super::{DirStore, DirStoreInner, make_directory};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Build, Error, Guid, NewVolume, Point, ROOTFS, disk, filesystem, shift};
+use crate::{Attached, Build, Error, NewVolume, Point, ROOTFS, StateGuid, disk, filesystem, shift};
 
 /// How error messages refer to the content that a volume is made from.
 const ORIGIN_IN_ERRORS: &str = "the volume's origin";
@@ -72,10 +72,10 @@ impl DirBuild {
     async fn change_staged<T: Send + 'static>(
         &mut self,
         name: &'static str,
-        work: impl FnOnce(&Inner, &mut StagedVolume) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&DirStoreInner, &mut StagedVolume) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let mut staged = self.staged.clone();
-        let work = move |inner: &Inner| work(inner, &mut staged).map(|output| (output, staged));
+        let work = move |inner: &DirStoreInner| work(inner, &mut staged).map(|output| (output, staged));
         let (output, staged) = self.store.run_blocking(name, work).await?;
         self.staged = staged;
         Ok(output)
@@ -86,7 +86,7 @@ impl DirBuild {
 impl Build for DirBuild {
     async fn begin_state(&mut self, keep_content: bool, size: Option<u64>) -> Result<Attached, Error> {
         let new_volume = self.new_volume;
-        let prepare_state = move |inner: &Inner, staged: &mut StagedVolume| {
+        let prepare_state = move |inner: &DirStoreInner, staged: &mut StagedVolume| {
             if keep_content {
                 inner.copy_state_to_volume(staged)?;
             } else {
@@ -104,7 +104,7 @@ impl Build for DirBuild {
         Ok(attached)
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         let new_volume = self.new_volume;
         self.change_staged("keep state", move |inner, staged| inner.keep_as_snapshot(staged, &new_volume, id, guid))
             .await
@@ -122,14 +122,14 @@ impl Build for DirBuild {
                     .copy_state_to_volume(&mut staged)
                     .and_then(|()| inner.install(&staged, &new_volume, cancellation));
                 drop(staged);
-                inner.remove_unused();
+                inner.remove_dropped_temp_directories();
                 result
             })
             .await
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     /// Stages a new, empty volume.
     pub(super) fn stage_empty(&self, new_volume: &NewVolume) -> Result<StagedVolume, Error> {
         let mut staged = self.stage()?;
@@ -163,14 +163,14 @@ impl Inner {
         let StateDirectory { directory: base, is_layered: layered } =
             self.find_state_directory(new_volume.id, point)?;
         if point == Point::Now {
-            shift::finish_interrupted(&base.join(ROOTFS))?;
+            shift::finish_interrupted_shift(&base.join(ROOTFS))?;
         }
         let stamp =
             self.read_stamp(new_volume.id)?.ok_or_else(|| Error::not_found(format!("volume {}", new_volume.id)))?;
         if stamp.epoch != new_volume.epoch {
             return Err(Error::EpochMismatch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
         }
-        self.sweep_snapshots(Some(new_volume.id))?;
+        self.remove_orphaned_snapshots(Some(new_volume.id))?;
         let number = self.list_snapshot_stamps(new_volume.id)?.last().map_or(0, |newest| newest.sequence_number);
         let staged = StagedVolume { last_snapshot_number: number, existing_stamp: Some(stamp), ..self.stage()? };
         // `may_refresh_in_place` is set only for a volume that is not in use yet, so the refresh may move its current
@@ -212,7 +212,7 @@ impl Inner {
         staged: &mut StagedVolume,
         new_volume: &NewVolume,
         id: SnapshotId,
-        guid: Guid,
+        guid: StateGuid,
     ) -> Result<(), Error> {
         let target = staged.snapshot_path(id);
         let exists = |path: &Path| path.try_exists().map_err(|error| self.io_error("look for snapshot", error));
@@ -246,7 +246,7 @@ impl Inner {
 
     /// Writes the stamp of a snapshot. The GUID is omitted if it is the one that follows from the snapshot's id.
     pub(super) fn stamp_snapshot(&self, directory: &Path, stamp: SnapshotStamp) -> Result<(), Error> {
-        let guid = stamp.guid.filter(|guid| *guid != Guid::from(stamp.snapshot));
+        let guid = stamp.guid.filter(|guid| *guid != StateGuid::from(stamp.snapshot));
         let stamp = SnapshotStamp { guid, ..stamp };
         stamp.write(directory).map_err(|error| self.io_error("stamp snapshot", error))
     }

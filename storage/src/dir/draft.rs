@@ -13,9 +13,9 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 use parking_lot::Mutex;
 
-use super::stamp::STAMPS;
+use super::stamp::STAMP_FILE_NAMES;
 use super::temp::TempDirectory;
-use super::{DirStore, Inner, make_directory};
+use super::{DirStore, DirStoreInner, make_directory};
 use crate::cancellation::Cancellation;
 use crate::copy::mirror::{Mirror, Pass, Writers};
 use crate::transfer::CHECKSUMS_FILE;
@@ -29,7 +29,7 @@ const SHORT_PASS: Duration = Duration::from_millis(500);
 const SPARE_LIFETIME: Duration = Duration::from_secs(3600);
 /// Files that a draft does not mirror: the stamp files of the volume and of its snapshots, and the cached checksums,
 /// which are valid only for the inodes that they were computed from.
-const EXCLUDED: [&str; 3] = [STAMPS[0], STAMPS[1], CHECKSUMS_FILE];
+const EXCLUDED: [&str; 3] = [STAMP_FILE_NAMES[0], STAMP_FILE_NAMES[1], CHECKSUMS_FILE];
 
 /// The files of a draft.
 #[derive(Debug)]
@@ -44,14 +44,14 @@ impl DraftFiles {
         self.directory.path.join("volume")
     }
 
-    fn move_to(&self, inner: &Inner, to: &Path) -> Result<(), Error> {
+    fn move_to(&self, inner: &DirStoreInner, to: &Path) -> Result<(), Error> {
         std::fs::rename(self.path(), to).map_err(|error| inner.io_error("move copy into place", error))
     }
 }
 
 /// State that is kept between periodic drafts, so that the next draft copies only changes.
 #[derive(Debug, Default)]
-pub(super) struct RegularDrafts(Mutex<DraftCache>);
+pub(super) struct PeriodicDraftCache(Mutex<DraftCache>);
 
 #[derive(Debug, Default)]
 struct DraftCache {
@@ -61,7 +61,7 @@ struct DraftCache {
     spare_files: BTreeMap<VolumeId, (DraftFiles, Instant)>,
 }
 
-impl RegularDrafts {
+impl PeriodicDraftCache {
     /// Releases the files that no draft has needed for a long time.
     pub(super) fn expire(&self) {
         self.0.lock().spare_files.retain(|_, (_, removed_at)| removed_at.elapsed() < SPARE_LIFETIME);
@@ -93,10 +93,10 @@ impl DirStore {
         progress: &Progress,
     ) -> Result<Option<Box<dyn Draft>>, Error> {
         let progress = progress.clone();
-        let mirror_volume = move |inner: &Inner, cancellation: &Cancellation| {
+        let mirror_volume = move |inner: &DirStoreInner, cancellation: &Cancellation| {
             let result = inner.mirror_running_volume(id, recurrence, &progress, cancellation);
             // Remove the temporary directories that were dropped: after a failure, the draft may have filled the pool.
-            inner.remove_unused();
+            inner.remove_dropped_temp_directories();
             result
         };
         let Some(files) = self.run_cancellable("copy volume in use", mirror_volume).await? else { return Ok(None) };
@@ -108,7 +108,7 @@ impl DirStore {
 impl Draft for DirDraft {
     async fn catch_up(self: Box<Self>) -> Result<Box<dyn Draft>, Error> {
         let DirDraft { store, id, recurrence, mut files } = *self;
-        let run_last_pass = move |inner: &Inner, cancellation: &Cancellation| {
+        let run_last_pass = move |inner: &DirStoreInner, cancellation: &Cancellation| {
             inner.run_mirror_pass(id, &mut files, Writers::Paused, &Progress::new(), cancellation).map(|()| files)
         };
         let files = store.run_cancellable("copy last changes", run_last_pass).await?;
@@ -117,7 +117,7 @@ impl Draft for DirDraft {
 
     async fn into_snapshot(self: Box<Self>, snapshot: SnapshotId) -> Result<(), Error> {
         let DirDraft { store, id, recurrence, files } = *self;
-        let take_snapshot = move |inner: &Inner, cancellation: &Cancellation| {
+        let take_snapshot = move |inner: &DirStoreInner, cancellation: &Cancellation| {
             let mut has_moved_files = false;
             let result = inner.take_snapshot_with(id, snapshot, cancellation, &mut |to| {
                 has_moved_files = true;
@@ -126,7 +126,7 @@ impl Draft for DirDraft {
             });
             let DraftFiles { directory, mirror } = files;
             drop(directory);
-            inner.remove_unused();
+            inner.remove_dropped_temp_directories();
             if result.is_ok() && has_moved_files && recurrence == Recurrence::Periodic {
                 inner.periodic_draft_cache.0.lock().snapshots.insert((id, snapshot), mirror);
             }
@@ -145,19 +145,19 @@ impl Draft for DirDraft {
         let selection = selection.clone();
         let to = *to;
         let progress = progress.clone();
-        let copy = move |inner: &Inner, cancellation: &Cancellation| {
+        let copy = move |inner: &DirStoreInner, cancellation: &Cancellation| {
             // `false` says that the result does not consist of qcow2 layers.
             let mut move_content = |directory: &Path| files.move_to(inner, directory).map(|()| false);
             let result = inner.copy_with(id, &selection, &to, &progress, cancellation, &mut move_content);
             drop(files);
-            inner.remove_unused();
+            inner.remove_dropped_temp_directories();
             result
         };
         store.run_cancellable("copy volume", copy).await
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     /// Copies a volume while its guests run. Returns `None` if it needs no draft: the pool's copies are atomic, or the
     /// volume has no file tree.
     fn mirror_running_volume(
@@ -173,7 +173,7 @@ impl Inner {
             return Ok(None);
         }
         // Complete a change of the files' owners (ID shift) that a crash has interrupted.
-        shift::finish_interrupted(&root)?;
+        shift::finish_interrupted_shift(&root)?;
         let spare = match recurrence {
             Recurrence::Once => None,
             Recurrence::Periodic => self.periodic_draft_cache.0.lock().spare_files.remove(&id),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use basalt_model::Fingerprint;
 
-use super::{DirStore, Inner};
+use super::{DirStore, DirStoreInner};
 use crate::image::{self, ImageFiles, Limits, unpack};
 use crate::{Error, Images, Progress, filesystem};
 
@@ -23,7 +23,7 @@ impl Images for DirStore {
             return Ok(());
         }
         let error_context = self.inner.error_context();
-        let make_temp_directory = |inner: &Inner| -> Result<PathBuf, Error> {
+        let make_temp_directory = |inner: &DirStoreInner| -> Result<PathBuf, Error> {
             let temp = inner.temp_path();
             // Creates the directory, or the subvolume, into which the image is unpacked.
             inner.capabilities.tree_operations.make(&temp).map_err(|error| inner.io_error("prepare image", error))?;
@@ -55,7 +55,7 @@ impl Images for DirStore {
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     pub(super) fn image_path(&self, fingerprint: &Fingerprint) -> PathBuf {
         self.pool_directory.join("images").join(fingerprint.as_str())
     }

@@ -26,8 +26,8 @@ use basalt_runtime::{Invocation, KeyedLocks};
 use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
-use super::stamp::STAMPS;
-use super::{Inner, make_directory};
+use super::stamp::STAMP_FILE_NAMES;
+use super::{DirStoreInner, make_directory};
 use crate::disk::{self, DISK_FILE};
 use crate::{Attached, Content, Error, NewVolume, Point, TreeView};
 
@@ -54,7 +54,7 @@ impl ChainLocks {
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     fn read_chain(&self, directory: &Path) -> Result<Chain, Error> {
         Chain::read(&directory.join(LAYERS_DIRECTORY)).map_err(|error| self.io_error("read layers", error))
     }
@@ -69,7 +69,7 @@ impl Inner {
     }
 
     /// Fills a new directory with a volume whose lowest layer is the disk of an image.
-    pub(super) fn clone_image(
+    pub(super) fn create_layers_on_image(
         &self,
         directory: &Path,
         volume: &NewVolume,
@@ -82,7 +82,7 @@ impl Inner {
         let chain = Chain { directory: directory.join(LAYERS_DIRECTORY), lower_layers: Vec::new(), top: base };
         let fill_directory = || {
             make_layout(directory)?;
-            let excluded_files = [&STAMPS[..], &[DISK_FILE]].concat();
+            let excluded_files = [&STAMP_FILE_NAMES[..], &[DISK_FILE]].concat();
             self.capabilities.tree_operations.copy(
                 &image,
                 &directory.join(FILES_DIRECTORY),
@@ -157,7 +157,7 @@ impl Inner {
         on_copied: &mut dyn FnMut(u64),
     ) -> Result<(), Error> {
         if point == Point::Now {
-            self.shorten_chain(id)?;
+            self.merge_if_chain_is_too_long(id)?;
         }
         let guard = self.chain_locks.lock(id);
         let from = self.find_state_directory(id, point)?.directory;

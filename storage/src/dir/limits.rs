@@ -7,7 +7,7 @@ use std::path::Path;
 
 use basalt_model::VolumeId;
 
-use super::Inner;
+use super::DirStoreInner;
 use crate::{Content, Error, NewVolume, filesystem};
 
 /// A file system's size limits, each of which covers one directory tree. All methods do blocking I/O.
@@ -34,8 +34,8 @@ pub(crate) trait Limits: Debug + Send + Sync {
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()>;
 }
 
-// `Inner` is the state of an open directory pool.
-impl Inner {
+// `DirStoreInner` is the state of an open directory pool.
+impl DirStoreInner {
     /// Applies the size limit to a volume under construction.
     pub(super) fn limit_new_volume(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {
         match volume.content {
@@ -84,7 +84,7 @@ impl Inner {
     }
 
     /// Copies the limit of directory `from` to directory `to`, even if the files in `to` exceed it.
-    pub(super) fn copy_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
+    pub(super) fn copy_size_limit(&self, from: &Path, to: &Path) -> Result<(), Error> {
         let Some(limits) = &self.capabilities.limits else { return Ok(()) };
         let copy = || match limits.limit(from)? {
             None => Ok(()),

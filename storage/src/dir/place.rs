@@ -13,15 +13,15 @@ use basalt_model::VolumeId;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use super::Inner;
+use super::DirStoreInner;
 use super::stamp::{VolumeStamp, volume_of_snapshots};
 use crate::cancellation::Cancellation;
-use crate::{Attached, Content, Error, NewVolume, Owner};
+use crate::{Attached, Content, Error, NewVolume, VolumePurpose};
 
 /// Extension of a volume that was moved aside.
 const REPLACED_EXTENSION: &str = "old";
 
-impl Inner {
+impl DirStoreInner {
     /// Attaches the volume if it exists and is complete. A volume with another epoch is an error, unless it will be
     /// replaced. If the volume has to be created, removes the leftovers of earlier attempts and returns `None`.
     pub(super) fn attach_existing_or_clean_up(&self, new_volume: &NewVolume) -> Result<Option<Attached>, Error> {
@@ -29,7 +29,7 @@ impl Inner {
         match self.read_stamp(new_volume.id)? {
             Some(stamp) if stamp.epoch == new_volume.epoch => return self.attach(new_volume.id).map(Some),
             Some(stamp) if new_volume.may_replace && stamp.epoch < new_volume.epoch => {
-                self.sweep_snapshots(Some(new_volume.id))?
+                self.remove_orphaned_snapshots(Some(new_volume.id))?
             }
             Some(stamp) => {
                 return Err(Error::EpochMismatch { id: new_volume.id, found: stamp.epoch, wanted: new_volume.epoch });
@@ -52,7 +52,7 @@ impl Inner {
     /// The stamp of a new volume.
     pub(super) fn new_stamp(&self, volume: &NewVolume) -> Result<VolumeStamp, Error> {
         let replaces_volume = volume.may_replace && self.read_stamp(volume.id)?.is_some();
-        let is_custom = volume.belongs_to == Owner::Custom;
+        let is_custom = volume.belongs_to == VolumePurpose::Custom;
         Ok(VolumeStamp {
             volume: volume.id,
             epoch: volume.epoch,
@@ -124,7 +124,7 @@ impl Inner {
 
     /// Removes the snapshot directories that no volume's stamp refers to, for one volume or for all. Crashes and
     /// replaced volumes leave such directories.
-    pub(super) fn sweep_snapshots(&self, only_volume: Option<VolumeId>) -> Result<(), Error> {
+    pub(super) fn remove_orphaned_snapshots(&self, only_volume: Option<VolumeId>) -> Result<(), Error> {
         for name in self.list_names("snapshots")? {
             let Some(id) =
                 volume_of_snapshots(&name).filter(|id| only_volume.is_none_or(|only_volume| only_volume == *id))
@@ -142,7 +142,7 @@ impl Inner {
     /// opened.
     pub(super) fn remove_replaced_snapshots(&self, stamp: &VolumeStamp) {
         if stamp.has_replaced_another
-            && let Err(error) = self.sweep_snapshots(Some(stamp.volume))
+            && let Err(error) = self.remove_orphaned_snapshots(Some(stamp.volume))
         {
             tracing::warn!(volume = %stamp.volume, %error, "cannot remove the snapshots of the replaced volume");
         }

@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotas_are_those_of_the_mount() {
+    fn project_quotas_are_detected_from_the_mount_options() {
         let mounts = "\
 25 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw,errors=remount-ro
 31 25 8:17 / /srv rw,relatime shared:9 - xfs /dev/sdb1 rw,attr2,inode64,prjquota

@@ -10,7 +10,7 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::ignore_missing;
 use serde::{Deserialize, Serialize};
 
-use super::Inner;
+use super::DirStoreInner;
 use super::stamp::{SnapshotStamp, VolumeStamp};
 use crate::confined::Tree;
 use crate::{Error, NewVolume, filesystem};
@@ -26,7 +26,7 @@ struct Journal {
     snapshots: Vec<(SnapshotId, SnapshotId)>,
 }
 
-impl Inner {
+impl DirStoreInner {
     /// Turns the volume `from` into the volume `to`, for [`Streams::rename`](crate::Streams::rename). `snapshots` holds
     /// the old and the new id of each snapshot to keep; the other snapshots are removed. Returns `false` for a disk
     /// with qcow2 layers, which has to be copied instead.

@@ -1,8 +1,8 @@
 //! Snapshots in a dir pool. A snapshot is a copy of the volume's whole directory, or hard links to its qcow2 layers.
 //!
 //! A state is the content of a volume at one [`Point`]: now, or in a snapshot. It is layered if its disk is a chain of
-//! qcow2 files. A [`Guid`] identifies the content of a snapshot, and is the same in every copy. A [`Draft`] is a copy
-//! of a volume that is mostly made while its guests run, and that can then become a snapshot. `Inner` is the state that
+//! qcow2 files. A [`StateGuid`] identifies the content of a snapshot, and is the same in every copy. A [`Draft`] is a copy
+//! of a volume that is mostly made while its guests run, and that can then become a snapshot. `DirStoreInner` is the state that
 //! all clones of a [`DirStore`] share.
 
 use std::io;
@@ -13,11 +13,12 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::ignore_missing;
 
 use super::layers::StateDirectory;
-use super::stamp::{STAMPS, SnapshotStamp};
-use super::{DirStore, Inner, make_directory};
+use super::stamp::{STAMP_FILE_NAMES, SnapshotStamp};
+use super::{DirStore, DirStoreInner, make_directory};
 use crate::cancellation::Cancellation;
 use crate::{
-    Attached, Draft, Error, Guid, Point, Progress, ROOTFS, Recurrence, Snapshots, TreeView, disk, filesystem, shift,
+    Attached, Draft, Error, Point, Progress, ROOTFS, Recurrence, Snapshots, StateGuid, TreeView, disk, filesystem,
+    shift,
 };
 
 #[async_trait]
@@ -42,7 +43,7 @@ impl Snapshots for DirStore {
         Ok(self.guids(id).await?.into_iter().map(|(snapshot, _)| snapshot).collect())
     }
 
-    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         self.run_blocking("list snapshots", move |inner| match inner.read_stamp(id)? {
             None => Ok(Vec::new()),
             Some(_) => {
@@ -89,7 +90,7 @@ impl Snapshots for DirStore {
     /// Returns the size that a volume needs for the snapshot's content: the length of its disk, or else the bytes that
     /// its files occupy. The latter come from the file system's quota accounting if that is enabled.
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        if let Some(length) = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await? {
+        if let Some(length) = disk::disk_length(self.view(id, Point::Snapshot(snapshot)).await?).await? {
             return Ok(length);
         }
         self.run_blocking("measure snapshot", move |inner| {
@@ -109,7 +110,7 @@ impl Snapshots for DirStore {
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     /// Returns the directory of a volume's snapshots. A refresh stores the snapshots that it adds in a separate
     /// directory, so this function first moves any such snapshots into the returned directory.
     fn snapshots_directory(&self, id: VolumeId) -> Result<PathBuf, Error> {
@@ -180,7 +181,7 @@ impl Inner {
             return Ok(());
         }
         // A shift changes the uids and gids of all files to another id map. Complete it if a crash has interrupted it.
-        shift::finish_interrupted(&self.volume_path(id).join(ROOTFS))?;
+        shift::finish_interrupted_shift(&self.volume_path(id).join(ROOTFS))?;
         let directory = self.snapshots_directory(id)?;
         let target = directory.join(snapshot.to_string());
         self.discard(&target, "remove incomplete snapshot")?;
@@ -215,7 +216,7 @@ impl Inner {
             }
             self.stamp_copy(&temp, || stamp.write(&temp))?;
             // Set the size limit (quota) after the last file is written, because the content may exceed it.
-            self.copy_limit(&self.volume_path(id), &temp)?;
+            self.copy_size_limit(&self.volume_path(id), &temp)?;
             self.commit(id, cancellation, || self.exchange(&temp, id))
         });
         // `temp` now holds the old volume, or the new one if the exchange failed.
@@ -253,7 +254,7 @@ impl Inner {
     ) -> Result<(), Error> {
         self.capabilities
             .tree_operations
-            .copy(from, to, &STAMPS, on_copied)
+            .copy(from, to, &STAMP_FILE_NAMES, on_copied)
             .map_err(|error| self.io_error("copy volume", error))
     }
 
@@ -269,7 +270,7 @@ impl Inner {
         let StateDirectory { directory, is_layered: false } = self.find_state_directory(id, point)? else {
             return self.view_layers(id, point);
         };
-        let id_map = shift::finish_interrupted(&directory.join(ROOTFS))?;
+        let id_map = shift::finish_interrupted_shift(&directory.join(ROOTFS))?;
         let started_at = match point {
             Point::Now => None,
             Point::Snapshot(_) => {

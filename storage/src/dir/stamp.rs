@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::Guid;
+use crate::StateGuid;
 use crate::confined::Tree;
 
 const POOL_STAMP: &str = "pool.json";
@@ -22,7 +22,7 @@ const VOLUME_STAMP: &str = "volume.json";
 const SNAPSHOT_STAMP: &str = "snapshot.json";
 
 /// File names of the stamps of volumes and snapshots. These files are left out when a whole directory is copied.
-pub(super) const STAMPS: [&str; 2] = [VOLUME_STAMP, SNAPSHOT_STAMP];
+pub(super) const STAMP_FILE_NAMES: [&str; 2] = [VOLUME_STAMP, SNAPSHOT_STAMP];
 
 /// Identifies a pool directory and the member that uses it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub(super) struct SnapshotStamp {
     /// Identifies the snapshot's content: all copies of the snapshot have the same value. `None` if the value equals
     /// the snapshot's id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) guid: Option<Guid>,
+    pub(super) guid: Option<StateGuid>,
     /// When the snapshot was started, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "begun")]
@@ -81,7 +81,7 @@ pub(super) struct SnapshotStamp {
 }
 
 impl SnapshotStamp {
-    pub(super) fn guid(&self) -> Guid {
+    pub(super) fn guid(&self) -> StateGuid {
         self.guid.unwrap_or(self.snapshot.into())
     }
 

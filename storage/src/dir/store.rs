@@ -1,6 +1,6 @@
 //! Opens a dir pool, and creates, finds, measures and removes its volumes.
 //!
-//! `Inner` is the state that all clones of a `DirStore` share; its methods do blocking I/O. To attach a volume is to
+//! `DirStoreInner` is the state that all clones of a `DirStore` share; its methods do blocking I/O. To attach a volume is to
 //! make it ready for use, as a directory or as a disk. The disk of a layered volume is a chain of qcow2 layers.
 
 use std::io;
@@ -12,13 +12,13 @@ use async_trait::async_trait;
 use basalt_model::{Epoch, Fingerprint, InstanceId, PoolName, VolumeId};
 use basalt_runtime::spawn_blocking;
 
-use super::stamp::{self, PoolStamp, STAMPS, VolumeStamp, volume_of_snapshots};
+use super::stamp::{self, PoolStamp, STAMP_FILE_NAMES, VolumeStamp, volume_of_snapshots};
 use super::trees::allocated_bytes;
-use super::{DirStore, Inner, PoolBase};
+use super::{DirStore, DirStoreInner, PoolBase};
 use crate::cancellation::Cancellation;
 use crate::{
-    Accounting, Attached, Content, Error, FoundVolume, InitialPermissions, NewVolume, Origin, Owner, Point, ROOTFS,
-    Space, StorageHost, Volumes, disk, filesystem,
+    Accounting, Attached, Content, Error, FoundVolume, InitialPermissions, NewVolume, Origin, Point, ROOTFS, Space,
+    StorageHost, VolumePurpose, Volumes, disk, filesystem,
 };
 
 impl DirStore {
@@ -31,7 +31,7 @@ impl DirStore {
         let idmap_mounts = filesystem::supports_idmap_mounts(&base.path).map_err(io_error)?;
         let device_of = |path: &Path| rustix::fs::stat(path).map(|stat| stat.st_dev);
         let is_on_state_disk = device_of(&base.path).is_ok_and(|pool_device| device_of(&state_dir) == Ok(pool_device));
-        let inner = Inner {
+        let inner = DirStoreInner {
             pool,
             pool_directory: base.path.clone(),
             supports_idmap_mounts: idmap_mounts,
@@ -54,7 +54,7 @@ impl DirStore {
         // has interrupted.
         inner.recover_exchanges()?;
         match inner.finish_renames() {
-            Ok(()) => inner.sweep_snapshots(None)?,
+            Ok(()) => inner.remove_orphaned_snapshots(None)?,
             // Skip the removal of orphaned snapshots, which would delete the snapshots of the half-renamed volume.
             Err(error) => tracing::warn!(pool = %inner.pool, %error, "cannot complete the rename of a volume"),
         }
@@ -65,7 +65,7 @@ impl DirStore {
     pub(super) async fn run_blocking<T: Send + 'static>(
         &self,
         name: &'static str,
-        work: impl FnOnce(&Inner) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&DirStoreInner) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let inner = self.inner.clone();
         spawn_blocking(name, move || work(&inner).map_err(|error| error.in_pool(&inner.error_context()))).await?
@@ -76,7 +76,7 @@ impl DirStore {
     pub(super) async fn run_cancellable<T: Send + 'static>(
         &self,
         name: &'static str,
-        work: impl FnOnce(&Inner, &Cancellation) -> Result<T, Error> + Send + 'static,
+        work: impl FnOnce(&DirStoreInner, &Cancellation) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let cancellation = Cancellation::default();
         let _guard = cancellation.cancel_on_drop();
@@ -87,7 +87,7 @@ impl DirStore {
 #[async_trait]
 impl Volumes for DirStore {
     async fn list(&self) -> Result<Vec<FoundVolume>, Error> {
-        self.run_blocking("list volumes", Inner::list).await
+        self.run_blocking("list volumes", DirStoreInner::list).await
     }
 
     async fn find(&self, id: VolumeId) -> Result<Option<FoundVolume>, Error> {
@@ -159,7 +159,7 @@ impl Volumes for DirStore {
             // of running volumes, so that the next copy is incremental. Release its expired files, and remove the
             // temporary directories that are no longer in use.
             inner.periodic_draft_cache.expire();
-            inner.remove_unused();
+            inner.remove_dropped_temp_directories();
             let space = inner
                 .capabilities
                 .tree_operations
@@ -191,7 +191,7 @@ impl Volumes for DirStore {
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     pub(super) fn error_context(&self) -> String {
         format!("pool {}", self.pool)
     }
@@ -271,7 +271,7 @@ impl Inner {
     pub(super) fn remove(&self, id: VolumeId) -> Result<(), Error> {
         self.finish_rename(id)?;
         self.periodic_draft_cache.forget(id);
-        self.remove_unused();
+        self.remove_dropped_temp_directories();
         for name in self.list_names("snapshots")?.into_iter().filter(|name| volume_of_snapshots(name) == Some(id)) {
             self.discard(&self.pool_directory.join("snapshots").join(name), "remove snapshots")?;
         }
@@ -325,10 +325,10 @@ impl Inner {
         let missing_image_error = || Error::not_found(format!("image {fingerprint} in {}", self.error_context()));
         if volume.is_layered {
             self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
-            self.clone_image(temp, volume, fingerprint)?;
+            self.create_layers_on_image(temp, volume, fingerprint)?;
         } else {
-            // The copy leaves out the stamp files named in `STAMPS`. The closure ignores reports of progress.
-            match trees.copy(&self.image_path(fingerprint), temp, &STAMPS, &mut |_| {}) {
+            // The copy leaves out the stamp files named in `STAMP_FILE_NAMES`. The closure ignores reports of progress.
+            match trees.copy(&self.image_path(fingerprint), temp, &STAMP_FILE_NAMES, &mut |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing_image_error()),
                 result => result.map_err(io_error)?,
             }
@@ -371,8 +371,8 @@ fn found_volume(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
     let epoch = stamp.map_or(Epoch(0), |stamp| stamp.epoch);
     // `Owner` is not a member here. It says whether this is a storage volume or the root disk of an instance.
     let belongs_to = match stamp {
-        Some(stamp) if stamp.is_custom_volume => Owner::Custom,
-        Some(_) | None => Owner::Instance(InstanceId(id.0)),
+        Some(stamp) if stamp.is_custom_volume => VolumePurpose::Custom,
+        Some(_) | None => VolumePurpose::Instance(InstanceId(id.0)),
     };
     FoundVolume { id, belongs_to, epoch, bytes_used: None, is_complete: stamp.is_some() }
 }

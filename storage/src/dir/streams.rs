@@ -3,7 +3,7 @@
 //!
 //! A state of a volume is its current content (`Point::Now`) or one of its snapshots. A new volume is prepared in
 //! temporary staging directories, and then installed: moved into place. `Attached` is the handle of a volume that is
-//! ready for use. `Inner` has the blocking file operations of a `DirStore`.
+//! ready for use. `DirStoreInner` has the blocking file operations of a `DirStore`.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use basalt_model::{SnapshotId, VolumeId};
 
 use super::build::DirBuild;
 use super::stamp::SnapshotStamp;
-use super::{DirStore, Inner};
+use super::{DirStore, DirStoreInner};
 use crate::cancellation::Cancellation;
 use crate::{Attached, Build, BuildStart, Error, NewVolume, Point, Progress, ROOTFS, Selection, Streams, shift};
 
@@ -84,7 +84,7 @@ impl Streams for DirStore {
     }
 }
 
-impl Inner {
+impl DirStoreInner {
     /// Creates a volume with copies of the selected snapshots. `fill_volume` fills the new volume's directory, and
     /// returns whether the result consists of qcow2 layers. The volume is built in staging directories, and then moved
     /// into place.
@@ -103,7 +103,7 @@ impl Inner {
         if selection.content_point == Point::Now {
             self.require_volume(from)?;
             // Complete a change of the files' uids and gids that a crash has interrupted.
-            shift::finish_interrupted(&self.volume_path(from).join(ROOTFS))?;
+            shift::finish_interrupted_shift(&self.volume_path(from).join(ROOTFS))?;
         }
         let mut staged = self.stage()?;
         let mut report_progress = |bytes| progress.add(bytes);
@@ -140,7 +140,7 @@ impl Inner {
         });
         // Remove the staging directories, which count as unused once `staged` is dropped.
         drop(staged);
-        self.remove_unused();
+        self.remove_dropped_temp_directories();
         result
     }
 }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
-use super::{DirStore, Inner, make_directory};
+use super::{DirStore, DirStoreInner, make_directory};
 use crate::Error;
 
 /// A directory in `tmp` that exists as long as this value. Dropping the value only queues the directory for removal:
@@ -33,24 +33,24 @@ impl Drop for TempDirectory {
 impl DirStore {
     /// Creates a directory in `tmp`, on a blocking thread.
     pub(crate) async fn temp_directory(&self) -> Result<TempDirectory, Error> {
-        self.run_blocking("make temporary directory", Inner::temp_directory).await
+        self.run_blocking("make temporary directory", DirStoreInner::temp_directory).await
     }
 
     /// Removes the directories of all dropped `TempDirectory` values.
     pub(crate) async fn remove_unused(&self) -> Result<(), Error> {
         self.run_blocking("remove temporary directories", |inner| {
-            inner.remove_unused();
+            inner.remove_dropped_temp_directories();
             Ok(())
         })
         .await
     }
 }
 
-// `Inner` is the state of a `DirStore`. The following methods perform blocking I/O.
-impl Inner {
+// `DirStoreInner` is the state of a `DirStore`. The following methods perform blocking I/O.
+impl DirStoreInner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {
-        self.remove_unused();
+        self.remove_dropped_temp_directories();
         self.pool_directory.join("tmp").join(self.next_temp_number.fetch_add(1, Ordering::Relaxed).to_string())
     }
 
@@ -62,7 +62,7 @@ impl Inner {
     }
 
     /// Removes the directories of all dropped `TempDirectory` values.
-    pub(super) fn remove_unused(&self) {
+    pub(super) fn remove_dropped_temp_directories(&self) {
         let unused_paths = std::mem::take(&mut *self.unused_directories.0.lock());
         unused_paths.iter().for_each(|temp| self.remove_temp(temp));
     }

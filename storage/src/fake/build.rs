@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::snapshots::copy_directory;
 use super::{FakeStore, State, Volume, host_error, remove_directory, require_volume};
 use crate::dir::make_empty;
-use crate::{Attached, Build, Error, Guid, NewVolume, disk};
+use crate::{Attached, Build, Error, NewVolume, StateGuid, disk};
 
 /// How error messages refer to the source of a new volume's content.
 const ORIGIN_IN_ERRORS: &str = "the volume's origin";
@@ -21,18 +21,18 @@ pub(super) struct FakeBuild {
     /// Whether the build updates an existing volume, which keeps its snapshots.
     is_refresh: bool,
     directory: PathBuf,
-    snapshots: Vec<(SnapshotId, Guid)>,
+    snapshots: Vec<(SnapshotId, StateGuid)>,
 }
 
 impl FakeBuild {
-    /// Starts a build. The caller must create the volume's current content in `state_directory`.
+    /// Starts a build. The caller must create the volume's current content in `content_directory`.
     pub(super) fn new(store: &FakeStore, new_volume: &NewVolume, is_refresh: bool) -> Self {
         let directory = store.base.join("builds").join(Uuid::new_v4().to_string());
         FakeBuild { store: store.clone(), new_volume: *new_volume, is_refresh, directory, snapshots: Vec::new() }
     }
 
     /// Directory with the current content of the volume under construction.
-    pub(super) fn state_directory(&self) -> PathBuf {
+    pub(super) fn content_directory(&self) -> PathBuf {
         self.directory.join("volume")
     }
 
@@ -41,7 +41,7 @@ impl FakeBuild {
     }
 
     pub(super) fn reset_to_empty(&self) -> Result<(), Error> {
-        let content_directory = self.state_directory();
+        let content_directory = self.content_directory();
         remove_directory(&content_directory)?;
         std::fs::create_dir_all(&content_directory)
             .and_then(|()| make_empty(&content_directory, &self.new_volume))
@@ -49,7 +49,7 @@ impl FakeBuild {
     }
 
     /// Adds a snapshot with the content of a directory.
-    pub(super) fn add_snapshot(&mut self, content: &Path, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    pub(super) fn add_snapshot(&mut self, content: &Path, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         copy_directory(content, &self.snapshot_directory(id))?;
         self.snapshots.push((id, guid));
         Ok(())
@@ -61,7 +61,7 @@ impl FakeBuild {
         let store = &self.store;
         let min_size = 0;
         disk::check_and_resize(
-            &self.state_directory(),
+            &self.content_directory(),
             self.new_volume.content,
             self.new_volume.size,
             min_size,
@@ -77,7 +77,7 @@ impl FakeBuild {
             move_directory(&self.snapshot_directory(*snapshot), &store.snapshot_directory(id, *snapshot))?;
         }
         remove_directory(&store.path(id))?;
-        move_directory(&self.state_directory(), &store.path(id))?;
+        move_directory(&self.content_directory(), &store.path(id))?;
         volume.snapshots.extend(&self.snapshots);
         state.volumes.insert(id, volume);
         store.attach(id)
@@ -113,12 +113,12 @@ impl Build for FakeBuild {
         if !keep_content {
             self.reset_to_empty()?;
         }
-        disk::set_size(&self.state_directory(), size)?;
+        disk::set_size(&self.content_directory(), size)?;
         let supports_idmap_mounts = true;
-        disk::describe_attached(&self.state_directory(), supports_idmap_mounts).map_err(host_error)
+        disk::describe_attached(&self.content_directory(), supports_idmap_mounts).map_err(host_error)
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         let is_id_in_use = {
             let state = self.store.lock_or_inject_fault("snapshot")?;
             self.is_refresh && has_snapshot(&state, self.new_volume.id, id)
@@ -126,8 +126,8 @@ impl Build for FakeBuild {
         if is_id_in_use || self.snapshots.iter().any(|(staged_id, _)| *staged_id == id) {
             return Err(Error::invalid(format!("snapshot {id}"), "exists already"));
         }
-        disk::check_directory(&self.state_directory(), self.new_volume.content, ORIGIN_IN_ERRORS)?;
-        self.add_snapshot(&self.state_directory(), id, guid)
+        disk::check_directory(&self.content_directory(), self.new_volume.content, ORIGIN_IN_ERRORS)?;
+        self.add_snapshot(&self.content_directory(), id, guid)
     }
 
     async fn finish(self: Box<Self>) -> Result<Attached, Error> {

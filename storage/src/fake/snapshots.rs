@@ -1,6 +1,6 @@
 //! Snapshots of the fake pool that tests use. Its directory trees are small, so they are copied synchronously.
 //!
-//! A `Guid` identifies the content of a snapshot, and stays the same in every copy of that snapshot.
+//! A `StateGuid` identifies the content of a snapshot, and stays the same in every copy of that snapshot.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use basalt_model::{SnapshotId, VolumeId};
 
 use super::{FakeStore, State, host_error, remove_directory, require_volume};
-use crate::{Attached, Error, Guid, Point, Snapshots, TreeView, copy, disk};
+use crate::{Attached, Error, Point, Snapshots, StateGuid, TreeView, copy, disk};
 
 /// The space that every snapshot is reported to use, and the size of a snapshot that has no disk.
 const FAKE_SNAPSHOT_BYTES: u64 = 4096;
@@ -22,7 +22,7 @@ impl FakeStore {
         self.snapshots_directory(id).join(snapshot.to_string())
     }
 
-    pub(super) fn guid(&self, state: &State, id: VolumeId, snapshot: SnapshotId) -> Result<Guid, Error> {
+    pub(super) fn guid(&self, state: &State, id: VolumeId, snapshot: SnapshotId) -> Result<StateGuid, Error> {
         let entry = require_volume(state, id)?.snapshots.iter().find(|(snapshot_id, _)| *snapshot_id == snapshot);
         entry.map(|(_, guid)| *guid).ok_or_else(|| Error::not_found(format!("snapshot {snapshot} of volume {id}")))
     }
@@ -52,7 +52,7 @@ impl Snapshots for FakeStore {
             return Ok(());
         }
         copy_directory(&self.path(id), &self.snapshot_directory(id, snapshot))?;
-        state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, Guid::from(snapshot))));
+        state.volumes.entry(id).and_modify(|volume| volume.snapshots.push((snapshot, StateGuid::from(snapshot))));
         Ok(())
     }
 
@@ -63,7 +63,7 @@ impl Snapshots for FakeStore {
         Ok(snapshot_ids.unwrap_or_default())
     }
 
-    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         let state = self.lock_or_inject_fault("guids")?;
         Ok(require_volume(&state, id).map(|volume| volume.snapshots.clone()).unwrap_or_default())
     }
@@ -92,7 +92,7 @@ impl Snapshots for FakeStore {
     }
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
-        Ok(disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?.unwrap_or(FAKE_SNAPSHOT_BYTES))
+        Ok(disk::disk_length(self.view(id, Point::Snapshot(snapshot)).await?).await?.unwrap_or(FAKE_SNAPSHOT_BYTES))
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {

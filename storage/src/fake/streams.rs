@@ -29,7 +29,7 @@ impl Streams for FakeStore {
             let guid = self.guid(&state, from, *source_snapshot)?;
             build.add_snapshot(&directory, *copied_snapshot, guid)?;
         }
-        copy_directory(&self.directory_at(&state, from, selection.content_point)?, &build.state_directory())?;
+        copy_directory(&self.directory_at(&state, from, selection.content_point)?, &build.content_directory())?;
         build.install(&mut state)
     }
 
@@ -43,7 +43,7 @@ impl Streams for FakeStore {
             (None, None) => build.reset_to_empty()?,
             (Some(base), _) => copy_directory(
                 &self.directory_at(&state, new_volume.id, Point::Snapshot(base))?,
-                &build.state_directory(),
+                &build.content_directory(),
             )?,
         }
         Ok(BuildStart::New(Box::new(build)))

@@ -46,7 +46,7 @@ fn skip_zeros(input: &mut impl BufRead) -> io::Result<bool> {
 mod tests {
     use super::*;
 
-    fn member(text: &str) -> Vec<u8> {
+    fn gzip_member(text: &str) -> Vec<u8> {
         let mut packed = Vec::new();
         flate2::read::GzEncoder::new(text.as_bytes(), flate2::Compression::fast()).read_to_end(&mut packed).unwrap();
         packed
@@ -58,9 +58,9 @@ mod tests {
 
     #[test]
     fn zeros_may_follow_but_nothing_else() {
-        let first = member("one ");
-        let empty = member("");
-        let second = member("two");
+        let first = gzip_member("one ");
+        let empty = gzip_member("");
+        let second = gzip_member("two");
         assert_eq!(read(&[&first, &empty, &second]).unwrap(), "one two");
         assert_eq!(read(&[&first, &second, &[0; 10240]]).unwrap(), "one two");
         assert!(read(&[&first, &[0; 100], b"something else"]).is_err());

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_the_program() {
+    fn output_of_the_lz4_program_is_decoded_and_damage_is_detected() {
         let packed: Vec<u8> =
             (0..PACKED.len()).step_by(2).map(|at| u8::from_str_radix(&PACKED[at..at + 2], 16).unwrap()).collect();
         let text = "To the sea, to the sea! The white gulls are crying.\n".repeat(3) + "end";

@@ -195,14 +195,14 @@ pub(crate) fn is_unsupported_xattr(name: &[u8], error: &io::Error) -> bool {
 
 /// File metadata that a pool may be unable to store.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Loss<'a> {
+pub(crate) enum UnstorableMetadata<'a> {
     /// The extended attribute of this name.
     Xattr(&'a [u8]),
     /// The immutable or append-only flag.
     Protection,
 }
 
-impl Loss<'_> {
+impl UnstorableMetadata<'_> {
     /// Returns the error for a move to `pool`, which cannot store this metadata of the file at `path`. A move must not
     /// drop any metadata.
     pub(crate) fn move_error(self, pool: &str, path: &Path) -> Error {
@@ -214,12 +214,12 @@ impl Loss<'_> {
     }
 }
 
-impl fmt::Display for Loss<'_> {
+impl fmt::Display for UnstorableMetadata<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Loss::Xattr(name) if name.starts_with(b"system.posix_acl_") => f.write_str("the ACL"),
-            Loss::Xattr(name) => write!(f, "the attribute {}", String::from_utf8_lossy(name)),
-            Loss::Protection => f.write_str("the immutable or append-only flag"),
+            UnstorableMetadata::Xattr(name) if name.starts_with(b"system.posix_acl_") => f.write_str("the ACL"),
+            UnstorableMetadata::Xattr(name) => write!(f, "the attribute {}", String::from_utf8_lossy(name)),
+            UnstorableMetadata::Protection => f.write_str("the immutable or append-only flag"),
         }
     }
 }

@@ -143,7 +143,7 @@ impl ImageStore {
 
     async fn prepare(&self) -> Result<(), Error> {
         let dir = self.inner.dir.clone();
-        let initialize = || async { spawn_blocking("sweep images", move || sweep(&dir)).await? };
+        let initialize = || async { spawn_blocking("sweep images", move || create_or_clean_directory(&dir)).await? };
         self.inner.ready.get_or_try_init(initialize).await.copied()
     }
 }
@@ -290,7 +290,7 @@ fn list_names(dir: &Path) -> Result<Vec<String>, Error> {
 }
 
 /// Creates the directory if necessary. Removes uploads that a crash interrupted, and roots without metadata.
-fn sweep(dir: &Path) -> Result<(), Error> {
+fn create_or_clean_directory(dir: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
     result.map_err(|error| io_error(dir, "create directory", error))?;

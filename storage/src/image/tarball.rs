@@ -108,9 +108,9 @@ impl<R: Read> TarReader<R> {
             let stored_bytes = entry_size(&header)?;
             match header.entry_type().as_byte() {
                 // GNU long name.
-                b'L' => extensions.path = Some(until_zero(self.read_extension(stored_bytes)?)),
+                b'L' => extensions.path = Some(truncate_at_nul(self.read_extension(stored_bytes)?)),
                 // GNU long link target.
-                b'K' => extensions.link_target = Some(until_zero(self.read_extension(stored_bytes)?)),
+                b'K' => extensions.link_target = Some(truncate_at_nul(self.read_extension(stored_bytes)?)),
                 // pax records for the next member.
                 b'x' | b'X' => extensions.pax = Records::parse(&self.read_extension(stored_bytes)?)?,
                 // Global records describe the archive, not its members.
@@ -333,7 +333,7 @@ fn owner_id(value: u64) -> io::Result<u32> {
     u32::try_from(value).ok().filter(|id| *id != u32::MAX).ok_or_else(|| malformed_error("an owner id is too large"))
 }
 
-fn until_zero(mut bytes: Vec<u8>) -> Vec<u8> {
+fn truncate_at_nul(mut bytes: Vec<u8>) -> Vec<u8> {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
     bytes.truncate(end);
     bytes

@@ -22,7 +22,7 @@ use rustix::fs::{self, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 
 use super::codec::Format;
 use super::error::{ERROR_SUBJECT, archive_read_error};
-use super::pack::{Fidelity, Loss, is_unsupported_xattr};
+use super::pack::{Fidelity, UnstorableMetadata, is_unsupported_xattr};
 use super::rules::{Action, ImagePart, METADATA, PACKED_DISK, ROOTFS, Rules};
 use super::scan::{self, Data};
 use super::tarball::Member;
@@ -285,13 +285,13 @@ impl<'a> Unpacker<'a> {
         self.with_context(path, fs::futimens(&file, &times))?;
         let flags = self.properties(member).flags();
         if !flags.is_empty() && !self.with_context(path, crate::confined::flags::write(&file, flags))? {
-            self.handle_loss(path, Loss::Protection)?;
+            self.handle_loss(path, UnstorableMetadata::Protection)?;
         }
         Ok(())
     }
 
     /// Handles an attribute of a member that the pool cannot store: a move fails, and otherwise a warning is logged.
-    fn handle_loss(&mut self, path: &Path, loss: Loss<'_>) -> Result<(), Error> {
+    fn handle_loss(&mut self, path: &Path, loss: UnstorableMetadata<'_>) -> Result<(), Error> {
         if self.is_move {
             return Err(loss.move_error(self.pool_name, path));
         }
@@ -361,7 +361,7 @@ impl<'a> Unpacker<'a> {
             match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
                     mode &= acl::safe_mode_mask(name, value);
-                    self.handle_loss(path, Loss::Xattr(name))?;
+                    self.handle_loss(path, UnstorableMetadata::Xattr(name))?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     return Err(Error::invalid(
@@ -403,7 +403,7 @@ impl<'a> Unpacker<'a> {
             let node = self.with_context(&path, self.tree.node(&path))?;
             self.with_context(&path, node.set_modified(modified))?;
             if !self.with_context(&path, properties.apply(&node))? {
-                self.handle_loss(&path, Loss::Protection)?;
+                self.handle_loss(&path, UnstorableMetadata::Protection)?;
             }
         }
         Ok(())

@@ -4,9 +4,9 @@
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
 //! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id. `root_of` unwraps a result and returns the volume's root directory.
+//! new volume id. `expect_root` unwraps a result and returns the volume's root directory.
 //!
-//! `create_origin` creates a volume with two snapshots, marked `a` and `b`, whose current content has `CURRENT_MARKER`.
+//! `create_source_volume` creates a volume with two snapshots, marked `a` and `b`, whose current content has `CURRENT_MARKER`.
 //! `check_snapshots` asserts that a volume has two snapshots with these markers. The last argument of
 //! `new_container_volume` and `make_container_volume` is an optional size. `snapshot_id.into()` is the GUID that a
 //! snapshot gets when it is taken locally.
@@ -15,9 +15,11 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 use super::snapshots::{new_snapshot, read_marker, write_marker};
-use super::streams::{CURRENT_MARKER, check_snapshots, create_origin, is_empty};
-use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
-use crate::{Build, BuildStart, Error, ErrorKind, Guid, NewVolume, Origin, Point, Progress, Selection, Store};
+use super::streams::{CURRENT_MARKER, check_snapshots, create_source_volume, is_empty};
+use super::{
+    Subject, error_kind, expect_root, make_container_volume, new_container_volume, new_volume_id, ok, open_root,
+};
+use crate::{Build, BuildStart, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, StateGuid, Store};
 
 pub(super) async fn suite(subject: &Subject) {
     let store = &subject.store;
@@ -30,7 +32,7 @@ pub(super) async fn suite(subject: &Subject) {
 }
 
 /// Starts to build a new volume, or to refresh (update) an existing one from its snapshot `base`.
-pub(super) async fn begin(store: &Store, target: &NewVolume, base: Option<SnapshotId>) -> Box<dyn Build> {
+pub(super) async fn begin_build(store: &Store, target: &NewVolume, base: Option<SnapshotId>) -> Box<dyn Build> {
     match ok(store.streams.build(target, base).await) {
         BuildStart::New(build) => build,
         BuildStart::AlreadyComplete(attached) => panic!("{attached:?} is complete already"),
@@ -38,8 +40,8 @@ pub(super) async fn begin(store: &Store, target: &NewVolume, base: Option<Snapsh
 }
 
 /// Returns a random guid, as if the snapshot came from another member.
-fn foreign_guid() -> Guid {
-    Guid(Uuid::new_v4())
+fn foreign_guid() -> StateGuid {
+    StateGuid(Uuid::new_v4())
 }
 
 /// Asserts that the pool shows neither a complete volume nor snapshots with this id.
@@ -50,24 +52,24 @@ pub(super) async fn assert_invisible(store: &Store, id: VolumeId) {
 }
 
 async fn builds_state_by_state(store: &Store) {
-    let target = new_container_volume(id(), Epoch(4), None);
+    let target = new_container_volume(new_volume_id(), Epoch(4), None);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
     let guid = foreign_guid();
-    let mut build = begin(store, &target, None).await;
-    let root = root_of(build.begin_state(false, None).await);
+    let mut build = begin_build(store, &target, None).await;
+    let root = expect_root(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
     write_marker(&root, "a");
     assert_invisible(store, target.id).await;
     ok(build.snapshot(snapshot_ids[0], guid).await);
-    let root = root_of(build.begin_state(true, None).await);
+    let root = expect_root(build.begin_state(true, None).await);
     assert_eq!(read_marker(&root.path), "a: only-a", "it starts from the previous state");
     write_marker(&root, "b");
     ok(build.snapshot(snapshot_ids[1], snapshot_ids[1].into()).await);
     assert_invisible(store, target.id).await;
-    let root = root_of(build.begin_state(false, None).await);
+    let root = expect_root(build.begin_state(false, None).await);
     assert!(is_empty(&root.path), "it begins again");
     write_marker(&root, "now");
-    let root = root_of(build.finish().await);
+    let root = expect_root(build.finish().await);
     assert_eq!(read_marker(&root.path), "now: only-now");
     let volume = ok(store.volumes.find(target.id).await).expect("the volume exists");
     assert_eq!((volume.belongs_to, volume.epoch, volume.is_complete), (target.belongs_to, Epoch(4), true));
@@ -84,20 +86,20 @@ async fn builds_state_by_state(store: &Store) {
 /// Several snapshots and the final volume can share one state. A build in which no state is begun gives an empty
 /// volume.
 async fn snapshots_share_a_state(store: &Store) {
-    let target = new_container_volume(id(), Epoch(1), None);
+    let target = new_container_volume(new_volume_id(), Epoch(1), None);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
-    let mut build = begin(store, &target, None).await;
-    write_marker(&root_of(build.begin_state(true, None).await), "a");
+    let mut build = begin_build(store, &target, None).await;
+    write_marker(&expect_root(build.begin_state(true, None).await), "a");
     for snapshot_id in snapshot_ids {
         ok(build.snapshot(snapshot_id, snapshot_id.into()).await);
     }
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "a: only-a");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "a: only-a");
     assert_eq!(ok(store.snapshots.list(target.id).await), snapshot_ids);
     for snapshot_id in snapshot_ids {
-        assert_eq!(read_marker(&root_of(store.snapshots.restore(target.id, snapshot_id).await).path), "a: only-a");
+        assert_eq!(read_marker(&expect_root(store.snapshots.restore(target.id, snapshot_id).await).path), "a: only-a");
     }
     ok(store.volumes.destroy(target.id).await);
-    let root = root_of(begin(store, &target, None).await.finish().await);
+    let root = expect_root(begin_build(store, &target, None).await.finish().await);
     assert!(is_empty(&root.path));
     ok(store.volumes.destroy(target.id).await);
 }
@@ -108,7 +110,7 @@ pub(super) async fn advance(build: &mut dyn Build, snapshot_id: SnapshotId, step
     for step in 0..steps {
         match step {
             1 => ok(build.snapshot(snapshot_id, foreign_guid()).await),
-            _ => write_marker(&root_of(build.begin_state(true, None).await), "x"),
+            _ => write_marker(&expect_root(build.begin_state(true, None).await), "x"),
         }
     }
 }
@@ -117,9 +119,9 @@ pub(super) async fn advance(build: &mut dyn Build, snapshot_id: SnapshotId, step
 pub(super) const STEPS: usize = 3;
 
 async fn dropped_builds(store: &Store) {
-    let target = new_container_volume(id(), Epoch(1), None);
+    let target = new_container_volume(new_volume_id(), Epoch(1), None);
     for steps in 0..=STEPS {
-        let mut build = begin(store, &target, None).await;
+        let mut build = begin_build(store, &target, None).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
         assert_invisible(store, target.id).await;
@@ -133,17 +135,17 @@ async fn dropped_builds(store: &Store) {
 }
 
 async fn refreshes(store: &Store) {
-    let (id, origin_snapshots) = create_origin(store).await;
+    let (id, origin_snapshots) = create_source_volume(store).await;
     let target = new_container_volume(id, Epoch(1), None);
     for steps in 0..=STEPS {
-        let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
+        let mut build = begin_build(store, &target, Some(origin_snapshots[0])).await;
         advance(&mut *build, new_snapshot(), steps).await;
         drop(build);
         assert_untouched(store, id, origin_snapshots).await;
     }
     if let Some(mut build) = ok(store.streams.begin_refresh(&target).await) {
         assert_eq!(
-            read_marker(&root_of(build.begin_state(true, None).await).path),
+            read_marker(&expect_root(build.begin_state(true, None).await).path),
             CURRENT_MARKER,
             "it starts from the current content"
         );
@@ -152,13 +154,13 @@ async fn refreshes(store: &Store) {
     }
     let added_snapshot = new_snapshot();
     let guid = foreign_guid();
-    let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
-    let root = root_of(build.begin_state(true, None).await);
+    let mut build = begin_build(store, &target, Some(origin_snapshots[0])).await;
+    let root = expect_root(build.begin_state(true, None).await);
     assert_eq!(read_marker(&root.path), "a: only-a", "it starts from the base");
     write_marker(&root, "c");
     ok(build.snapshot(added_snapshot, guid).await);
-    write_marker(&root_of(build.begin_state(true, None).await), "d");
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "d: only-a only-c only-d");
+    write_marker(&expect_root(build.begin_state(true, None).await), "d");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "d: only-a only-c only-d");
     let guids = [
         (origin_snapshots[0], origin_snapshots[0].into()),
         (origin_snapshots[1], origin_snapshots[1].into()),
@@ -172,19 +174,19 @@ async fn refreshes(store: &Store) {
         (added_snapshot, "c: only-a only-c"),
         (origin_snapshots[0], "a: only-a"),
     ] {
-        assert_eq!(read_marker(&root_of(store.snapshots.restore(id, snapshot).await).path), expected);
+        assert_eq!(read_marker(&expect_root(store.snapshots.restore(id, snapshot).await).path), expected);
     }
     // A refresh can start from the added snapshot. If it begins no new state, that base becomes the volume's content.
-    let root = root_of(begin(store, &target, Some(added_snapshot)).await.finish().await);
+    let root = expect_root(begin_build(store, &target, Some(added_snapshot)).await.finish().await);
     assert_eq!(read_marker(&root.path), "c: only-a only-c");
     // A refresh that has nothing in common with the volume still keeps its snapshots.
     let unrelated_snapshot = new_snapshot();
-    let mut build = begin(store, &target, Some(origin_snapshots[1])).await;
-    let root = root_of(build.begin_state(false, None).await);
+    let mut build = begin_build(store, &target, Some(origin_snapshots[1])).await;
+    let root = expect_root(build.begin_state(false, None).await);
     assert!(is_empty(&root.path));
     write_marker(&root, "e");
     ok(build.snapshot(unrelated_snapshot, unrelated_snapshot.into()).await);
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "e: only-e");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "e: only-e");
     let newest_snapshot = new_snapshot();
     ok(store.snapshots.take(id, newest_snapshot).await);
     assert_eq!(
@@ -195,12 +197,15 @@ async fn refreshes(store: &Store) {
     for removed_snapshot in [origin_snapshots[0], added_snapshot] {
         ok(store.snapshots.remove(id, removed_snapshot).await);
     }
-    assert_eq!(read_marker(&root_of(store.snapshots.restore(id, origin_snapshots[1]).await).path), "b: only-a only-b");
+    assert_eq!(
+        read_marker(&expect_root(store.snapshots.restore(id, origin_snapshots[1]).await).path),
+        "b: only-a only-b"
+    );
     ok(store.volumes.destroy(id).await);
     assert!(ok(store.snapshots.list(id).await).is_empty());
 }
 
-/// Asserts that a volume is unchanged since `create_origin` returned it.
+/// Asserts that a volume is unchanged since `create_source_volume` returned it.
 pub(super) async fn assert_untouched(store: &Store, id: VolumeId, origin_snapshots: [SnapshotId; 2]) {
     let root = ok(open_root(store, id).await).expect("the volume exists");
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
@@ -208,7 +213,7 @@ pub(super) async fn assert_untouched(store: &Store, id: VolumeId, origin_snapsho
 }
 
 async fn refusals(store: &Store) {
-    let (origin_id, origin_snapshots) = create_origin(store).await;
+    let (origin_id, origin_snapshots) = create_source_volume(store).await;
     let target = new_container_volume(origin_id, Epoch(1), None);
     for epoch in [0, 2] {
         let wrong_epoch_volume = NewVolume { epoch: Epoch(epoch), ..target };
@@ -219,15 +224,20 @@ async fn refusals(store: &Store) {
     }
     assert_eq!(error_kind(store.streams.build(&target, Some(new_snapshot())).await), ErrorKind::NotFound);
     assert_eq!(
-        error_kind(store.streams.build(&new_container_volume(id(), Epoch(1), None), Some(origin_snapshots[0])).await),
+        error_kind(
+            store
+                .streams
+                .build(&new_container_volume(new_volume_id(), Epoch(1), None), Some(origin_snapshots[0]))
+                .await
+        ),
         ErrorKind::NotFound
     );
     // A snapshot id is refused if the volume or the build already has it.
-    let mut build = begin(store, &target, Some(origin_snapshots[0])).await;
+    let mut build = begin_build(store, &target, Some(origin_snapshots[0])).await;
     assert_eq!(error_kind(build.snapshot(origin_snapshots[1], foreign_guid()).await), ErrorKind::Invalid);
     drop(build);
-    let new_volume = new_container_volume(id(), Epoch(1), None);
-    let mut build = begin(store, &new_volume, None).await;
+    let new_volume = new_container_volume(new_volume_id(), Epoch(1), None);
+    let mut build = begin_build(store, &new_volume, None).await;
     ok(build.snapshot(origin_snapshots[0], foreign_guid()).await);
     assert_eq!(error_kind(build.snapshot(origin_snapshots[0], foreign_guid()).await), ErrorKind::Invalid);
     drop(build);
@@ -237,9 +247,9 @@ async fn refusals(store: &Store) {
 }
 
 async fn copies_keep_guids(store: &Store) {
-    let (from, origin_snapshots) = create_origin(store).await;
-    let first_copy = new_container_volume(id(), Epoch(1), None);
-    let second_copy = new_container_volume(id(), Epoch(1), None);
+    let (from, origin_snapshots) = create_source_volume(store).await;
+    let first_copy = new_container_volume(new_volume_id(), Epoch(1), None);
+    let second_copy = new_container_volume(new_volume_id(), Epoch(1), None);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
     let guids = [(snapshot_ids[0], origin_snapshots[0].into()), (snapshot_ids[1], origin_snapshots[1].into())];
     for (from, source_snapshots, target) in

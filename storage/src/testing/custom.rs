@@ -7,13 +7,13 @@ use std::path::Path;
 
 use basalt_model::Epoch;
 
-use super::build::begin;
+use super::build::begin_build;
 use super::snapshots::{new_snapshot, random_bytes};
 use super::transfer::{receive, send};
-use super::{Subject, error_kind, expect_directory, id as new_volume_id, ok};
+use super::{Subject, error_kind, expect_directory, new_volume_id, ok};
 use crate::{
-    Accounting, Attached, Content, Error, ErrorKind, InitialPermissions, NewVolume, Origin, Owner, Point, Progress,
-    Selection, Store,
+    Accounting, Attached, Content, Error, ErrorKind, InitialPermissions, NewVolume, Origin, Point, Progress, Selection,
+    Store, VolumePurpose,
 };
 
 pub(super) async fn suite(subject: &Subject) {
@@ -34,19 +34,22 @@ async fn top_directories(store: &Store) {
         };
         assert_eq!(read_permissions(store.volumes.ensure(&volume, Origin::Empty).await), expected);
         let volumes = ok(store.volumes.list().await);
-        assert_eq!((volumes.len(), volumes[0].belongs_to, volumes[0].epoch), (1, Owner::Custom, Epoch(2)));
+        assert_eq!((volumes.len(), volumes[0].belongs_to, volumes[0].epoch), (1, VolumePurpose::Custom, Epoch(2)));
         // A restore and a refresh keep the permissions, and the volume remains a storage volume.
         let snapshot_id = new_snapshot();
         ok(store.snapshots.take(volume.id, snapshot_id).await);
         assert_eq!(read_permissions(store.snapshots.restore(volume.id, snapshot_id).await), expected);
         let refresh_base = Some(snapshot_id);
-        assert_eq!(read_permissions(begin(store, &volume, refresh_base).await.finish().await), expected);
-        assert_eq!(ok(store.volumes.find(volume.id).await).expect("the volume exists").belongs_to, Owner::Custom);
+        assert_eq!(read_permissions(begin_build(store, &volume, refresh_base).await.finish().await), expected);
+        assert_eq!(
+            ok(store.volumes.find(volume.id).await).expect("the volume exists").belongs_to,
+            VolumePurpose::Custom
+        );
         ok(store.volumes.destroy(volume.id).await);
         // A build without a base starts empty, and its top directory has the same permissions.
         let keeps_content = false;
         assert_eq!(
-            read_permissions(begin(store, &volume, None).await.begin_state(keeps_content, None).await),
+            read_permissions(begin_build(store, &volume, None).await.begin_state(keeps_content, None).await),
             expected,
             "an empty state"
         );
@@ -79,7 +82,7 @@ async fn iso_images(store: &Store) {
     let new_iso = |size| NewVolume::custom(new_volume_id(), Epoch(1), Content::Iso, size);
     let volume = new_iso(None);
     let snapshot_id = new_snapshot();
-    let mut build = begin(store, &volume, None).await;
+    let mut build = begin_build(store, &volume, None).await;
     let keeps_content = false;
     match ok(build.begin_state(keeps_content, Some(ISO_BYTES as u64)).await) {
         Attached::Device { disk, size, .. } => {

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use basalt_model::{Epoch, InstanceId, SnapshotId};
 use uuid::Uuid;
 
-use super::build::begin;
+use super::build::begin_build;
 use super::snapshots::new_snapshot;
 use super::transfer::{receive, send};
-use super::{Subject, error_kind, id, new_container_volume, ok, used};
+use super::{Subject, error_kind, new_container_volume, new_volume_id, ok, used_bytes};
 use crate::{Accounting, Attached, Content, Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection};
 
 const GIB: u64 = 1 << 30;
@@ -61,7 +61,7 @@ pub(super) async fn suite(subject: &Subject) {
     restores(subject).await;
     copies(subject).await;
     transfers(subject).await;
-    states(subject).await;
+    builds_by_snapshot(subject).await;
     native_streams(subject).await;
 }
 
@@ -71,7 +71,7 @@ async fn sizes(subject: &Subject) {
     let disk = Disk::of(volumes.ensure(&volume, Origin::Empty).await);
     assert_eq!(disk.size, 10 * GIB, "the default");
     assert_eq!(crate::disk::length(&disk.disk).expect("the disk exists"), disk.size);
-    assert!(used(&subject.store, volume.id).await < 1 << 20, "an empty disk takes no space");
+    assert!(used_bytes(&subject.store, volume.id).await < 1 << 20, "an empty disk takes no space");
     disk.write("a");
     assert_eq!(Disk::of(volumes.ensure(&volume, Origin::Empty).await).read(), "aa", "ensure keeps the content");
     ok(volumes.resize(volume.id, Some(11 * GIB), Accounting::default()).await);
@@ -109,7 +109,7 @@ async fn restores(subject: &Subject) {
 }
 
 /// Creates a disk that holds `a` in a snapshot, and `b` in its current content.
-async fn create_origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
+async fn create_source_disk(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) {
     let store = &subject.store;
     let volume = new_disk(Some(size));
     let snapshot = new_snapshot();
@@ -123,18 +123,18 @@ async fn create_origin(subject: &Subject, size: u64) -> (NewVolume, SnapshotId) 
 async fn copies(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
-    let (from, snapshot) = create_origin(subject, GIB).await;
+    let (from, snapshot) = create_source_disk(subject, GIB).await;
     for (size, expected_size) in [(None, GIB), (Some(2 * GIB), 2 * GIB)] {
         let to = new_disk(size);
         let copy = Disk::of(
             store.streams.copy(from.id, &Selection::without_snapshots(Point::Snapshot(snapshot)), &to, &progress).await,
         );
         assert_eq!((copy.read().as_str(), copy.size), ("aa", expected_size));
-        assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
+        assert!(used_bytes(store, to.id).await <= 4 << 20, "holes are kept");
         ok(store.volumes.destroy(to.id).await);
     }
     // Refused: a copy to a smaller disk, and one to a container.
-    for wrong_target in [new_disk(Some(GIB / 2)), new_container_volume(id(), Epoch(1), None)] {
+    for wrong_target in [new_disk(Some(GIB / 2)), new_container_volume(new_volume_id(), Epoch(1), None)] {
         let result =
             store.streams.copy(from.id, &Selection::without_snapshots(Point::Now), &wrong_target, &progress).await;
         assert_eq!(error_kind(result), ErrorKind::Invalid);
@@ -148,7 +148,7 @@ async fn transfers(subject: &Subject) {
     let store = &subject.store;
     // Some file systems find holes only by reading them, so the pools that support quotas get a small disk.
     let size = if subject.supports_quotas { 64 << 20 } else { 10 * GIB };
-    let (from, snapshot) = create_origin(subject, size).await;
+    let (from, snapshot) = create_source_disk(subject, size).await;
     let to = new_disk(None);
     let new_snapshot_id = new_snapshot();
     let selection = Selection { content_point: Point::Now, snapshots: vec![(snapshot, new_snapshot_id)] };
@@ -156,12 +156,12 @@ async fn transfers(subject: &Subject) {
     let states = ok(send(store, from.id, &selection).await);
     let stream_bytes: usize = states.iter().map(|state| state.stream.len()).sum();
     assert!(stream_bytes < 1 << 20, "{stream_bytes} bytes: a stream contains no zeros");
-    let wrong_target = new_container_volume(id(), Epoch(1), None);
+    let wrong_target = new_container_volume(new_volume_id(), Epoch(1), None);
     assert_eq!(error_kind(receive(store, &wrong_target, &states).await), ErrorKind::Invalid);
     ok(store.volumes.destroy(wrong_target.id).await);
     let received_disk = Disk::of(receive(store, &to, &states).await);
     assert_eq!((received_disk.read().as_str(), received_disk.size), ("bb", size));
-    assert!(used(store, to.id).await <= 4 << 20, "holes are kept");
+    assert!(used_bytes(store, to.id).await <= 4 << 20, "holes are kept");
     assert_eq!(Disk::of(store.snapshots.restore(to.id, new_snapshot_id).await).read(), "aa");
     ok(store.volumes.destroy(to.id).await);
     ok(store.volumes.destroy(from.id).await);
@@ -172,7 +172,7 @@ async fn native_streams(subject: &Subject) {
     let store = &subject.store;
     let progress = Progress::new();
     let Some(native) = &store.native_streams else { return };
-    let (from, first_snapshot) = create_origin(subject, 64 << 20).await;
+    let (from, first_snapshot) = create_source_disk(subject, 64 << 20).await;
     let second_snapshot = new_snapshot();
     ok(store.snapshots.take(from.id, second_snapshot).await);
     let to = new_disk(None);
@@ -197,11 +197,11 @@ async fn native_streams(subject: &Subject) {
 }
 
 /// When a disk is built one snapshot at a time, each snapshot keeps the size that the disk had for it.
-async fn states(subject: &Subject) {
+async fn builds_by_snapshot(subject: &Subject) {
     let store = &subject.store;
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let target = new_disk(None);
-    let mut build = begin(store, &target, None).await;
+    let mut build = begin_build(store, &target, None).await;
     for (snapshot_id, text, size) in [(new_snapshot_ids[0], "a", 128 << 20), (new_snapshot_ids[1], "b", 64 << 20)] {
         // `begin_state` starts the content for the next snapshot, or the final content. Its first argument says whether
         // the new state keeps the content of the previous one.
@@ -223,7 +223,7 @@ async fn states(subject: &Subject) {
     ok(store.volumes.destroy(target.id).await);
     // The finished volume gets its configured size, whatever the size of the last state was.
     let larger_volume = new_disk(Some(GIB));
-    let mut build = begin(store, &larger_volume, None).await;
+    let mut build = begin_build(store, &larger_volume, None).await;
     Disk::of(build.begin_state(false, Some(64 << 20)).await).write("a");
     let disk = Disk::of(build.finish().await);
     assert_eq!((disk.read().as_str(), disk.size), ("aa", GIB));

@@ -7,16 +7,18 @@ use basalt_model::{Epoch, VolumeId};
 
 // In a build, the caller writes a volume's content as a series of states. `begin` starts a build, which refreshes an
 // existing volume if it has a base snapshot. `advance` performs some of the `STEPS` steps of a test build.
-use super::build::{STEPS, advance, assert_untouched, begin};
+use super::build::{STEPS, advance, assert_untouched, begin_build};
 // A marker identifies a state of a volume. `read_marker` returns the last text that `write_marker` wrote, followed by a
 // name `only-TEXT` for each marker that the state contains.
 use super::snapshots::{new_snapshot, random_bytes, read_marker, write_marker};
-// `create_origin` creates a volume with two snapshots, marked `a` and `b`, and a later change.
-use super::streams::create_origin;
+// `create_source_volume` creates a volume with two snapshots, marked `a` and `b`, and a later change.
+use super::streams::create_source_volume;
 use super::transfer::{receive, send};
 // `id` returns a new volume id, and `ok` unwraps a result. `archive_with` builds an image archive with the given data.
 // The last argument of `make_container_volume` and `new_container_volume` is the volume's size limit.
-use super::{archive_with, id, import, make_container_volume, new_container_volume, ok, open_root, root_of};
+use super::{
+    archive_with, expect_root, import, make_container_volume, new_container_volume, new_volume_id, ok, open_root,
+};
 use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selection, Store};
 
 /// Builds and refreshes volumes, and abandons each build without cleanup after each step, as `kill -9` does. `open`
@@ -24,13 +26,13 @@ use crate::{BuildStart, Error, ErrorKind, Origin, Point, Progress, Root, Selecti
 pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
     for steps in 0..=STEPS {
         let store = ok(open().await);
-        let (existing_id, snapshot_ids) = create_origin(&store).await;
-        let new_volume = new_container_volume(id(), Epoch(1), None);
+        let (existing_id, snapshot_ids) = create_source_volume(&store).await;
+        let new_volume = new_container_volume(new_volume_id(), Epoch(1), None);
         let added_snapshot = new_snapshot();
         for (target, base) in
             [(new_volume, None), (new_container_volume(existing_id, Epoch(1), None), Some(snapshot_ids[0]))]
         {
-            let mut build = begin(&store, &target, base).await;
+            let mut build = begin_build(&store, &target, base).await;
             advance(&mut *build, added_snapshot, steps).await;
             std::mem::forget(build);
         }
@@ -40,8 +42,8 @@ pub async fn interrupted_builds(open: impl AsyncFn() -> Result<Store, Error>) {
         assert_untouched(&store, existing_id, snapshot_ids).await;
         // Simulate a kill directly after a successful refresh.
         write_marker(
-            &root_of(
-                begin(&store, &new_container_volume(existing_id, Epoch(1), None), Some(snapshot_ids[0]))
+            &expect_root(
+                begin_build(&store, &new_container_volume(existing_id, Epoch(1), None), Some(snapshot_ids[0]))
                     .await
                     .finish()
                     .await,
@@ -68,9 +70,9 @@ const REMAINING_FREE_BYTES: u64 = 3 << 20;
 /// nothing, and release its space. The pool must be small and empty, and `dir` must be outside of it.
 pub async fn full_pool(store: &Store, dir: &Path) {
     let (fingerprint, files) = ok(import(dir, &archive_with(&random_bytes(TEST_DATA_BYTES))).await);
-    let source_id = id();
+    let source_id = new_volume_id();
     let first_snapshot = new_snapshot();
-    let filler_id = id();
+    let filler_id = new_volume_id();
     let progress = Progress::new();
     let root = ok(make_container_volume(store, source_id, Epoch(1), Origin::Empty, None).await);
     std::fs::write(root.path.join("large"), random_bytes(TEST_DATA_BYTES)).expect("there is space at first");
@@ -88,8 +90,8 @@ pub async fn full_pool(store: &Store, dir: &Path) {
     assert_eq!(ok(store.snapshots.list(source_id).await), [first_snapshot]);
     failed_for_lack_of_space(store, store.images.ensure(&fingerprint, &files, &progress).await).await;
     ok(store.images.destroy(&fingerprint).await);
-    let copy = new_container_volume(id(), Epoch(1), None);
-    let received_volume = new_container_volume(id(), Epoch(1), None);
+    let copy = new_container_volume(new_volume_id(), Epoch(1), None);
+    let received_volume = new_container_volume(new_volume_id(), Epoch(1), None);
     let has_failed =
         failed_for_lack_of_space(store, store.streams.copy(source_id, &current_content, &copy, &progress).await).await;
     check_outcome_and_destroy(has_failed, store, copy.id).await;

@@ -1,4 +1,4 @@
-//! Conformance tests for [`Native`](crate::Native), the file system's own send streams, in the pools that have them.
+//! Conformance tests for [`NativeStreams`](crate::Native), the file system's own send streams, in the pools that have them.
 //!
 //! Streams are received by a build: a volume under construction, which is not visible in the pool before `finish`.
 //! `build` takes the new volume and the base snapshot, if any. `send` takes the volume, the base snapshot, if any, and
@@ -9,9 +9,11 @@ use tokio::io::AsyncReadExt;
 
 use super::build::assert_invisible;
 use super::snapshots::{new_snapshot, random_bytes, read_marker};
-use super::streams::{check_snapshots, create_origin};
-use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
-use crate::{ErrorKind, Native, NewVolume, Origin, Progress, Store};
+use super::streams::{check_snapshots, create_source_volume};
+use super::{
+    Subject, error_kind, expect_root, make_container_volume, new_container_volume, new_volume_id, ok, open_root,
+};
+use crate::{ErrorKind, NativeStreams, NewVolume, Origin, Progress, Store};
 
 /// Runs the tests on the pool of `subject`. `ok` unwraps a result, and `error_kind` returns the kind of an expected
 /// error.
@@ -21,14 +23,14 @@ pub(super) async fn suite(subject: &Subject) {
     let Some(native) = &store.native_streams else { return };
     // A volume with two snapshots, whose marker files say `a` and `b`. `read_marker` returns that text, followed by the
     // names of the `only-*` files, of which each snapshot adds one.
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     let mut full_stream = Vec::new();
     let mut incremental_stream = Vec::new();
     ok(native.send(from, None, source_snapshots[0], &mut full_stream, &progress).await);
     ok(native.send(from, Some(source_snapshots[0]), source_snapshots[1], &mut incremental_stream, &progress).await);
     assert_eq!(progress.done_and_total().0, (full_stream.len() + incremental_stream.len()) as u64, "bytes are counted");
 
-    let to = new_container_volume(id(), Epoch(3), None);
+    let to = new_container_volume(new_volume_id(), Epoch(3), None);
     let target_snapshots = [new_snapshot(), new_snapshot()];
     // A truncated stream is refused, and so is an incremental stream whose base is missing.
     for mut bad_stream in [&full_stream[..full_stream.len() / 2], &incremental_stream[..]] {
@@ -70,7 +72,7 @@ pub(super) async fn suite(subject: &Subject) {
         }
     }
     assert_invisible(store, to.id).await;
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "a: only-a");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "a: only-a");
 
     // An incremental stream refreshes the volume.
     let mut build = ok(native.build(&to, Some(target_snapshots[0])).await);
@@ -78,7 +80,7 @@ pub(super) async fn suite(subject: &Subject) {
         .receive(target_snapshots[1], source_snapshots[1].into(), &mut incremental_stream.as_slice(), &progress)
         .await);
     assert_eq!(ok(store.snapshots.list(to.id).await), [target_snapshots[0]], "nothing is visible yet");
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "b: only-a only-b");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "b: only-a only-b");
     let guids = [(target_snapshots[0], source_snapshots[0].into()), (target_snapshots[1], source_snapshots[1].into())];
     assert_eq!(ok(store.snapshots.guids(to.id).await), guids);
     check_snapshots(store, to.id, target_snapshots).await;
@@ -92,12 +94,12 @@ pub(super) async fn suite(subject: &Subject) {
 /// A replica keeps its last state until the next state has been received completely.
 async fn replica_keeps_last_state(
     store: &Store,
-    native: &dyn Native,
+    native: &dyn NativeStreams,
     full_stream: &[u8],
     incremental_stream: &[u8],
     source_snapshots: [SnapshotId; 2],
 ) {
-    let to = NewVolume { is_replica: true, ..new_container_volume(id(), Epoch(3), None) };
+    let to = NewVolume { is_replica: true, ..new_container_volume(new_volume_id(), Epoch(3), None) };
     let progress = Progress::new();
     let mut build = ok(native.build(&to, None).await);
     ok(build.receive(source_snapshots[0], source_snapshots[0].into(), &mut &*full_stream, &progress).await);
@@ -115,14 +117,14 @@ async fn replica_keeps_last_state(
     assert_eq!(read_marker(&ok(open_root(store, to.id).await).expect("it is complete").path), "a: only-a");
     let mut build = ok(native.build(&to, Some(source_snapshots[0])).await);
     ok(build.receive(source_snapshots[1], source_snapshots[1].into(), &mut &*incremental_stream, &progress).await);
-    assert_eq!(read_marker(&root_of(build.finish().await).path), "b: only-a only-b");
+    assert_eq!(read_marker(&expect_root(build.finish().await).path), "b: only-a only-b");
     assert_eq!(ok(store.snapshots.list(to.id).await), source_snapshots);
     ok(store.volumes.destroy(to.id).await);
 }
 
 /// While a snapshot is being sent, which may take days, other snapshots can be taken and removed.
-async fn snapshots_change_during_send(store: &Store, native: &dyn Native) {
-    let from = id();
+async fn snapshots_change_during_send(store: &Store, native: &dyn NativeStreams) {
+    let from = new_volume_id();
     let source_snapshots = [new_snapshot(), new_snapshot(), new_snapshot()];
     let root = ok(make_container_volume(store, from, Epoch(1), Origin::Empty, None).await);
     // Larger than the pipe buffers, so that the send is still running below.
@@ -144,10 +146,11 @@ async fn snapshots_change_during_send(store: &Store, native: &dyn Native) {
     let (send_result, stream) = tokio::join!(send, receive);
     ok(send_result);
     assert_eq!(ok(store.snapshots.list(from).await), [source_snapshots[0], source_snapshots[2]]);
-    let to = new_container_volume(id(), Epoch(1), None);
+    let to = new_container_volume(new_volume_id(), Epoch(1), None);
     let mut build = ok(native.build(&to, None).await);
     ok(build.receive(source_snapshots[0], source_snapshots[0].into(), &mut stream.as_slice(), &Progress::new()).await);
-    let received_content = std::fs::read(root_of(build.finish().await).path.join("large")).expect("it has the file");
+    let received_content =
+        std::fs::read(expect_root(build.finish().await).path.join("large")).expect("it has the file");
     assert!(received_content == content, "it is another state");
     for volume in [from, to.id] {
         ok(store.volumes.destroy(volume).await);

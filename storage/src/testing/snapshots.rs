@@ -6,8 +6,8 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 // `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the
-// kind of an expected error. `root_of` unwraps the root directory of a volume that was attached successfully.
-use super::{Subject, error_kind, id, make_container_volume, ok, open_root, root_of};
+// kind of an expected error. `expect_root` unwraps the root directory of a volume that was attached successfully.
+use super::{Subject, error_kind, expect_root, make_container_volume, new_volume_id, ok, open_root};
 use crate::{ErrorKind, Origin, Point, Root};
 
 pub(super) fn new_snapshot() -> SnapshotId {
@@ -43,7 +43,7 @@ pub(super) async fn suite(subject: &Subject) {
 
 async fn missing_objects(subject: &Subject) {
     let snapshots = &subject.store.snapshots;
-    let id = id();
+    let id = new_volume_id();
     let snapshot = new_snapshot();
     assert_eq!(error_kind(snapshots.take(id, snapshot).await), ErrorKind::NotFound);
     assert!(ok(snapshots.list(id).await).is_empty());
@@ -66,7 +66,7 @@ async fn missing_objects(subject: &Subject) {
 async fn restores(subject: &Subject) {
     let store = &subject.store;
     let snapshots = &subject.store.snapshots;
-    let id = id();
+    let id = new_volume_id();
     let size = subject.supports_quotas.then_some(64 << 20);
     let root = ok(make_container_volume(store, id, Epoch(3), Origin::Empty, size).await);
     let snapshot_ids = [new_snapshot(), new_snapshot(), new_snapshot()];
@@ -91,7 +91,7 @@ async fn restores(subject: &Subject) {
     let expected_markers = ["a: only-a", "b: only-a only-b", "c: only-a only-b only-c"];
     // Restore the newest snapshot, then older and newer ones, including the same one twice in a row.
     for (step, index) in [2, 0, 0, 1, 2, 2, 0].into_iter().enumerate() {
-        let root = root_of(snapshots.restore(id, snapshot_ids[index]).await);
+        let root = expect_root(snapshots.restore(id, snapshot_ids[index]).await);
         assert_eq!(read_marker(&root.path), expected_markers[index], "restore {step}");
         assert_eq!(ok(snapshots.list(id).await), snapshot_ids, "all snapshots remain (restore {step})");
         let volumes = ok(store.volumes.list().await);
@@ -117,7 +117,7 @@ async fn restores(subject: &Subject) {
     for (snapshot, expected_marker) in
         [(snapshot_ids[2], expected_markers[2]), (last_snapshot, "after: only-a only-after")]
     {
-        let root = root_of(snapshots.restore(id, snapshot).await);
+        let root = expect_root(snapshots.restore(id, snapshot).await);
         assert_eq!(read_marker(&root.path), expected_marker);
     }
     if subject.supports_quotas {
@@ -156,7 +156,7 @@ async fn image_volumes(subject: &Subject) {
     let store = &subject.store;
     let snapshots = &subject.store.snapshots;
     let (fingerprint, files) = &subject.image;
-    let id = id();
+    let id = new_volume_id();
     ok(store.images.ensure(fingerprint, files, &crate::Progress::new()).await);
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Image(fingerprint), None).await);
     let snapshot_ids = [new_snapshot(), new_snapshot()];
@@ -167,7 +167,7 @@ async fn image_volumes(subject: &Subject) {
     ok(snapshots.restore(id, snapshot_ids[0]).await);
     ok(store.images.destroy(fingerprint).await);
     assert!(!ok(store.images.has(fingerprint).await));
-    let root = root_of(snapshots.restore(id, snapshot_ids[1]).await);
+    let root = expect_root(snapshots.restore(id, snapshot_ids[1]).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b", "snapshots outlive the image");
     if subject.unpacks_image_content {
         assert!(root.path.join(super::SAMPLE_FILE.0).exists());

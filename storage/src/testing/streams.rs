@@ -2,7 +2,7 @@
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
 //! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id. `root_of` unwraps the root directory of a volume from a result. `send` returns one stream for each
+//! new volume id. `expect_root` unwraps the root directory of a volume from a result. `send` returns one stream for each
 //! selected state of a volume, `receive` builds a volume from these streams, and `truncated` cuts off the end of the
 //! stream with the given index. A `Subject` is the store under test, with the features that it is expected to have.
 
@@ -12,10 +12,12 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 
 use super::snapshots::{new_snapshot, read_marker, write_marker};
 use super::transfer::{receive, send, truncated};
-use super::{Subject, error_kind, id, make_container_volume, new_container_volume, ok, open_root, root_of};
+use super::{
+    Subject, error_kind, expect_root, make_container_volume, new_container_volume, new_volume_id, ok, open_root,
+};
 use crate::{Error, ErrorKind, NewVolume, Origin, Point, Progress, Selection, Store};
 
-/// What `read_marker` returns for the current content of a volume from `create_origin`.
+/// What `read_marker` returns for the current content of a volume from `create_source_volume`.
 pub(super) const CURRENT_MARKER: &str = "now: only-a only-b only-now";
 
 /// The `size` argument for a volume without a size limit.
@@ -23,8 +25,8 @@ const NO_SIZE_LIMIT: Option<u64> = None;
 
 /// Creates the source volume of a test, with two snapshots, marked `a` and `b`, and a later change. Returns the ids of
 /// the volume and the snapshots.
-pub(super) async fn create_origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
-    let id = id();
+pub(super) async fn create_source_volume(store: &Store) -> (VolumeId, [SnapshotId; 2]) {
+    let id = new_volume_id();
     let source_snapshots = [new_snapshot(), new_snapshot()];
     let root = ok(make_container_volume(store, id, Epoch(1), Origin::Empty, NO_SIZE_LIMIT).await);
     for (snapshot, text) in source_snapshots.iter().zip(["a", "b"]) {
@@ -37,7 +39,7 @@ pub(super) async fn create_origin(store: &Store) -> (VolumeId, [SnapshotId; 2]) 
 
 /// Describes the destination volume of a copy or transfer, without creating it.
 fn new_target(epoch: u64) -> NewVolume {
-    new_container_volume(id(), Epoch(epoch), NO_SIZE_LIMIT)
+    new_container_volume(new_volume_id(), Epoch(epoch), NO_SIZE_LIMIT)
 }
 
 pub(super) async fn suite(subject: &Subject) {
@@ -52,19 +54,19 @@ pub(super) async fn suite(subject: &Subject) {
 async fn copies(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     for (point, expected) in [
         (Point::Now, CURRENT_MARKER),
         (Point::Snapshot(source_snapshots[0]), "a: only-a"),
         (Point::Snapshot(source_snapshots[1]), "b: only-a only-b"),
     ] {
         let to = new_target(7);
-        let root = root_of(streams.copy(from, &Selection::without_snapshots(point), &to, &Progress::new()).await);
+        let root = expect_root(streams.copy(from, &Selection::without_snapshots(point), &to, &Progress::new()).await);
         assert_eq!(read_marker(&root.path), expected);
         write_marker(&root, "changed");
         // A copy to a volume that is already complete leaves that volume unchanged, even with another selection.
         let repeated_root =
-            root_of(streams.copy(from, &Selection::without_snapshots(Point::Now), &to, &Progress::new()).await);
+            expect_root(streams.copy(from, &Selection::without_snapshots(Point::Now), &to, &Progress::new()).await);
         assert_eq!(repeated_root, root);
         assert!(read_marker(&root.path).starts_with("changed"));
         let volume = ok(store.volumes.find(to.id).await).expect("the copy exists");
@@ -85,14 +87,14 @@ async fn copies(subject: &Subject) {
 async fn copies_with_snapshots(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     let to = new_target(1);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let selection = Selection {
         content_point: Point::Now,
         snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect(),
     };
-    let root = root_of(streams.copy(from, &selection, &to, &Progress::new()).await);
+    let root = expect_root(streams.copy(from, &selection, &to, &Progress::new()).await);
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     check_snapshots(store, to.id, new_snapshot_ids).await;
     // A copy of the copy outlives both the original and the first copy.
@@ -102,29 +104,29 @@ async fn copies_with_snapshots(subject: &Subject) {
         content_point: Point::Snapshot(new_snapshot_ids[0]),
         snapshots: vec![(new_snapshot_ids[1], only_snapshot)],
     };
-    let root = root_of(streams.copy(to.id, &selection, &second_copy, &Progress::new()).await);
+    let root = expect_root(streams.copy(to.id, &selection, &second_copy, &Progress::new()).await);
     assert_eq!(read_marker(&root.path), "a: only-a");
     assert_eq!(ok(store.snapshots.list(second_copy.id).await), [only_snapshot]);
     ok(store.volumes.destroy(from).await);
     ok(store.volumes.destroy(to.id).await);
-    let root = root_of(store.snapshots.restore(second_copy.id, only_snapshot).await);
+    let root = expect_root(store.snapshots.restore(second_copy.id, only_snapshot).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b");
     ok(store.volumes.destroy(second_copy.id).await);
 }
 
-/// Checks that the snapshots made by `create_origin` exist under their new ids.
+/// Checks that the snapshots made by `create_source_volume` exist under their new ids.
 pub(super) async fn check_snapshots(store: &Store, id: VolumeId, new_snapshot_ids: [SnapshotId; 2]) {
     assert_eq!(ok(store.snapshots.list(id).await), new_snapshot_ids);
-    let root = root_of(store.snapshots.restore(id, new_snapshot_ids[0]).await);
+    let root = expect_root(store.snapshots.restore(id, new_snapshot_ids[0]).await);
     assert_eq!(read_marker(&root.path), "a: only-a");
-    let root = root_of(store.snapshots.restore(id, new_snapshot_ids[1]).await);
+    let root = expect_root(store.snapshots.restore(id, new_snapshot_ids[1]).await);
     assert_eq!(read_marker(&root.path), "b: only-a only-b");
 }
 
 async fn copies_outlive_their_source(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     let copies = [new_target(1), new_target(1), new_target(1)];
     for (to, point) in
         copies.iter().zip([Point::Now, Point::Snapshot(source_snapshots[0]), Point::Snapshot(source_snapshots[0])])
@@ -151,7 +153,7 @@ async fn copies_outlive_their_source(subject: &Subject) {
 async fn refusals(subject: &Subject) {
     let store = &subject.store;
     let streams = &subject.store.streams;
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     let to = new_target(1);
     let unknown_snapshot = new_snapshot();
     let invalid_selection = Selection {
@@ -159,7 +161,7 @@ async fn refusals(subject: &Subject) {
         snapshots: vec![(source_snapshots[0], new_snapshot()), (unknown_snapshot, new_snapshot())],
     };
     for (from, selection) in [
-        (id(), Selection::without_snapshots(Point::Now)),
+        (new_volume_id(), Selection::without_snapshots(Point::Now)),
         (from, Selection::without_snapshots(Point::Snapshot(unknown_snapshot))),
         (from, invalid_selection),
     ] {
@@ -181,7 +183,7 @@ async fn refusals(subject: &Subject) {
 
 /// Sends a volume with its snapshots from one pool to another, with any drivers. Leaves both pools as they were.
 pub async fn transfer_between(source_store: &Store, target_store: &Store) {
-    let (from, source_snapshots) = create_origin(source_store).await;
+    let (from, source_snapshots) = create_source_volume(source_store).await;
     let to = new_target(9);
     let new_snapshot_ids = [new_snapshot(), new_snapshot()];
     let selection = Selection {
@@ -189,11 +191,11 @@ pub async fn transfer_between(source_store: &Store, target_store: &Store) {
         snapshots: source_snapshots.into_iter().zip(new_snapshot_ids).collect(),
     };
     let states = ok(send(source_store, from, &selection).await);
-    let root = root_of(receive(target_store, &to, &states).await);
+    let root = expect_root(receive(target_store, &to, &states).await);
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     let volume = ok(target_store.volumes.find(to.id).await).expect("the volume exists");
     assert_eq!((volume.epoch, volume.is_complete), (Epoch(9), true));
-    assert_eq!(root_of(receive(target_store, &to, &[]).await), root, "a complete volume is kept");
+    assert_eq!(expect_root(receive(target_store, &to, &[]).await), root, "a complete volume is kept");
     check_snapshots(target_store, to.id, new_snapshot_ids).await;
     ok(target_store.volumes.destroy(to.id).await);
     ok(source_store.volumes.destroy(from).await);
@@ -201,7 +203,7 @@ pub async fn transfer_between(source_store: &Store, target_store: &Store) {
 
 async fn broken_streams(subject: &Subject) {
     let store = &subject.store;
-    let (from, source_snapshots) = create_origin(store).await;
+    let (from, source_snapshots) = create_source_volume(store).await;
     let selection = Selection { content_point: Point::Now, snapshots: vec![(source_snapshots[0], new_snapshot())] };
     let states = ok(send(store, from, &selection).await);
     let to = new_target(1);
@@ -211,7 +213,7 @@ async fn broken_streams(subject: &Subject) {
         assert!(ok(store.snapshots.list(to.id).await).is_empty());
     }
     // After these failures, the intact stream is accepted.
-    let root = root_of(receive(store, &to, &states).await);
+    let root = expect_root(receive(store, &to, &states).await);
     assert_eq!(read_marker(&root.path), CURRENT_MARKER);
     assert_eq!(ok(store.snapshots.list(to.id).await).len(), 1);
     ok(store.volumes.destroy(to.id).await);

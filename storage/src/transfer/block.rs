@@ -69,14 +69,14 @@ pub(super) async fn read(
     input: &mut (dyn AsyncRead + Send + Unpin),
     progress: &Progress,
 ) -> Infallible {
-    if let Err(error) = forward(&blocks, input, progress).await {
+    if let Err(error) = read_blocks_into_channel(&blocks, input, progress).await {
         // If the send fails, the channel's receiver has already failed with its own error.
         let _ = blocks.send(Err(error)).await;
     }
     std::future::pending().await
 }
 
-async fn forward(
+async fn read_blocks_into_channel(
     blocks: &mpsc::Sender<io::Result<Block>>,
     input: &mut (dyn AsyncRead + Send + Unpin),
     progress: &Progress,

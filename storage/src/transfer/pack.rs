@@ -26,7 +26,7 @@ pub(super) struct Packer<'a> {
     /// Translates the host's user and group ids to those of the guest.
     pub(super) id_translation: Unshift,
     /// The first path that was written for each file with several hard links, by device and inode number.
-    pub(super) first_links: HashMap<(u64, u64), Vec<u8>>,
+    pub(super) first_paths_by_inode: HashMap<(u64, u64), Vec<u8>>,
     /// Number of entries so far.
     pub(super) entry_count: u64,
     /// Whether the files cannot change, so that a short read is an error.
@@ -39,10 +39,10 @@ impl Packer<'_> {
         if attributes.link_count < 2 || attributes.kind == NodeKind::Dir {
             return None;
         }
-        if let Some(first_path) = self.first_links.get(&attributes.device_and_inode) {
+        if let Some(first_path) = self.first_paths_by_inode.get(&attributes.device_and_inode) {
             return Some(Record::HardLink { name: name_of(path), existing_path: first_path.clone() });
         }
-        self.first_links.insert(attributes.device_and_inode, record::path_bytes(path));
+        self.first_paths_by_inode.insert(attributes.device_and_inode, record::path_bytes(path));
         None
     }
 
@@ -107,7 +107,7 @@ impl Packer<'_> {
 
 /// Returns the record of an entry, without the data of a file. `ids` translates the host's user and group ids to those
 /// of the guest.
-pub(super) fn describe(ids: Unshift, path: &Path, node: &Node) -> io::Result<Record> {
+pub(super) fn entry_record(ids: Unshift, path: &Path, node: &Node) -> io::Result<Record> {
     let attributes = node.attributes();
     let mut xattrs = Vec::new();
     for name in node.xattr_names()?.into_iter().filter(|name| super::is_sent_xattr(name.as_bytes())) {

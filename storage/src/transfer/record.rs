@@ -157,7 +157,7 @@ impl Record {
             }
             Record::Symlink(meta, target) => {
                 meta.write(b'L', out)?;
-                write_text(out, target, MAX_LINK_TARGET)
+                write_length_prefixed(out, target, MAX_LINK_TARGET)
             }
             Record::Special(meta, kind, device) => {
                 meta.write(b'S', out)?;
@@ -166,12 +166,12 @@ impl Record {
             }
             Record::HardLink { name, existing_path: existing } => {
                 out.put(b"H")?;
-                write_text(out, name, MAX_NAME)?;
-                write_text(out, existing, MAX_PATH)
+                write_length_prefixed(out, name, MAX_NAME)?;
+                write_length_prefixed(out, existing, MAX_PATH)
             }
             Record::Keep(name) => {
                 out.put(b"K")?;
-                write_text(out, name, MAX_NAME)
+                write_length_prefixed(out, name, MAX_NAME)
             }
             Record::Patch(meta, size) => {
                 meta.write(b'P', out)?;
@@ -191,7 +191,7 @@ impl Record {
             b'F' => Record::File(Meta::read(input)?, read_u64(input)?),
             b'L' => {
                 let meta = Meta::read(input)?;
-                let target = read_text(input, MAX_LINK_TARGET)?;
+                let target = read_length_prefixed(input, MAX_LINK_TARGET)?;
                 if target.is_empty() || target.contains(&0) {
                     return Err(malformed_error("contains a link with an invalid target"));
                 }
@@ -209,7 +209,7 @@ impl Record {
             }
             b'H' => {
                 let name = read_name(input)?;
-                let existing = read_text(input, MAX_PATH)?;
+                let existing = read_length_prefixed(input, MAX_PATH)?;
                 if existing.split(|byte| *byte == b'/').all(is_name) {
                     Record::HardLink { name, existing_path: existing }
                 } else {
@@ -240,7 +240,7 @@ fn special_code(kind: NodeKind) -> Option<u8> {
 impl Meta {
     fn write(&self, tag: u8, out: &mut Writer) -> io::Result<()> {
         out.put(&[tag])?;
-        write_text(out, &self.name, MAX_NAME)?;
+        write_length_prefixed(out, &self.name, MAX_NAME)?;
         for number in [self.mode, self.uid, self.gid] {
             out.put(&number.to_le_bytes())?;
         }
@@ -252,8 +252,8 @@ impl Meta {
         }
         out.put(&u32::try_from(self.xattrs.len()).unwrap_or(u32::MAX).to_le_bytes())?;
         for (name, value) in &self.xattrs {
-            write_text(out, name, MAX_NAME)?;
-            write_text(out, value, MAX_XATTR_VALUE)?;
+            write_length_prefixed(out, name, MAX_NAME)?;
+            write_length_prefixed(out, value, MAX_XATTR_VALUE)?;
         }
         Ok(())
     }
@@ -272,8 +272,8 @@ impl Meta {
         let mut xattrs = Vec::new();
         let mut bytes = 0;
         for _ in 0..count {
-            let name = read_text(input, MAX_NAME)?;
-            let value = read_text(input, MAX_XATTR_VALUE)?;
+            let name = read_length_prefixed(input, MAX_NAME)?;
+            let value = read_length_prefixed(input, MAX_XATTR_VALUE)?;
             bytes += name.len() + value.len();
             if name.is_empty() || name.contains(&0) || bytes > MAX_XATTRS_BYTES || count > MAX_XATTRS {
                 return Err(malformed_error("contains invalid extended attributes"));
@@ -285,7 +285,7 @@ impl Meta {
 }
 
 fn read_name(input: &mut Reader) -> io::Result<Vec<u8>> {
-    let name = read_text(input, MAX_NAME)?;
+    let name = read_length_prefixed(input, MAX_NAME)?;
     if is_name(&name) { Ok(name) } else { Err(malformed_error("contains an invalid name")) }
 }
 
@@ -294,7 +294,7 @@ fn is_name(name: &[u8]) -> bool {
     has_valid_form && !name.iter().any(|byte| matches!(byte, 0 | b'/'))
 }
 
-fn write_text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
+fn write_length_prefixed(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()> {
     let length = if text.len() <= max_length { u32::try_from(text.len()).ok() } else { None };
     let length =
         length.ok_or_else(|| malformed_error(&format!("cannot represent a field of more than {max_length} bytes")))?;
@@ -302,7 +302,7 @@ fn write_text(out: &mut Writer, text: &[u8], max_length: usize) -> io::Result<()
     out.put(text)
 }
 
-fn read_text(input: &mut Reader, max_length: usize) -> io::Result<Vec<u8>> {
+fn read_length_prefixed(input: &mut Reader, max_length: usize) -> io::Result<Vec<u8>> {
     let length = read_u32(input)? as usize;
     if length > max_length {
         return Err(malformed_error("contains a string that is too long"));

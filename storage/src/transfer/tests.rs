@@ -149,7 +149,7 @@ async fn ids_are_sent_as_the_guests_own() {
     let root = from.join("rootfs");
     crate::shift::shift(&root, 1_000_000, 65_536).await.unwrap();
     assert_ne!(shown(&from), before);
-    let map = crate::shift::finish_interrupted(&root).unwrap();
+    let map = crate::shift::finish_interrupted_shift(&root).unwrap();
     let stream = packed(&from, map).await;
     unpacked(&stream, &to).await.unwrap();
     assert_eq!(shown(&to), before);

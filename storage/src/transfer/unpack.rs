@@ -5,7 +5,7 @@
 //!
 //! A `Keep` record names an entry that the receiver already has and that is unchanged. A `Patch` record changes parts
 //! of an existing file. A `Disk` record does the same for the volume's disk or ISO image, whose file names are in
-//! `IMAGE_FILES`. `STAMPS` lists the files that identify this copy of the volume, which are never sent.
+//! `DISK_AND_ISO_FILES`. `STAMPS` lists the files that identify this copy of the volume, which are never sent.
 
 mod content;
 // Handles the records that refer to files which the receiver already has.
@@ -23,8 +23,8 @@ use super::block::{Reader, malformed_error};
 use super::record::{Meta, Record};
 use super::{STAMPS, stream_read_error};
 use crate::confined::{MAX_DEPTH, NodeKind, Tree, acl};
-use crate::disk::IMAGE_FILES;
-use crate::image::pack::{Loss, is_unsupported_xattr};
+use crate::disk::DISK_AND_ISO_FILES;
+use crate::image::pack::{UnstorableMetadata, is_unsupported_xattr};
 use crate::properties::{self, Properties, SubvolumeBudget};
 use crate::{Attached, Error, Progress};
 use content::Target;
@@ -49,7 +49,7 @@ pub(super) fn apply_changes(
     // Removals also clear the immutable and append-only flags, which a privileged guest can set.
     let root = Tree::open(target.volume_directory()).map_err(io_error)?.clearing_protection();
     let mut unvisited = entry_names(&root).map_err(io_error)?;
-    unvisited.retain(|name| !STAMPS.iter().chain(&IMAGE_FILES).any(|excluded_name| name == excluded_name));
+    unvisited.retain(|name| !STAMPS.iter().chain(&DISK_AND_ISO_FILES).any(|excluded_name| name == excluded_name));
     let disk = match target {
         Attached::Directory(_) => None,
         Attached::Device { disk, size, .. } => Some((disk.as_path(), *size)),
@@ -118,7 +118,7 @@ impl<'a> Unpacker<'a> {
     /// Reads the records of one tree.
     fn apply_all(mut self, input: &mut Reader) -> Result<(), Error> {
         loop {
-            match self.stream_context(Record::read(input))? {
+            match self.map_stream_error(Record::read(input))? {
                 Record::EndOfTree { entry_count: entries } => return self.end(entries),
                 record => self.apply_record(record, input)?,
             }
@@ -176,7 +176,7 @@ impl<'a> Unpacker<'a> {
                 Ok(())
             }
             Record::EndOfStream | Record::EndOfTree { .. } => {
-                self.stream_context(Err(malformed_error("ends a tree too early")))
+                self.map_stream_error(Err(malformed_error("ends a tree too early")))
             }
         }
     }
@@ -184,7 +184,7 @@ impl<'a> Unpacker<'a> {
     /// Finishes the tree. `entries` is the number of entries that the sender has counted.
     fn end(self, entries: u64) -> Result<(), Error> {
         if !self.open_directories.is_empty() || self.entry_count != entries {
-            return self.stream_context(Err(malformed_error("is missing entries of a tree")));
+            return self.map_stream_error(Err(malformed_error("is missing entries of a tree")));
         }
         // Report how many Btrfs subvolumes have become plain directories.
         self.progress.record_flattened_subvolumes(self.subvolume_budget.flattened_count);
@@ -195,12 +195,12 @@ impl<'a> Unpacker<'a> {
     fn remove_unvisited(&self, directory: &Tree, unvisited: &BTreeSet<OsString>) -> Result<(), Error> {
         unvisited
             .iter()
-            .try_for_each(|name| self.entry_context(name.as_bytes(), properties::remove_all(directory, name)))
+            .try_for_each(|name| self.map_entry_error(name.as_bytes(), properties::remove_all(directory, name)))
     }
 
     fn enter_directory(&mut self, meta: Meta) -> Result<(), Error> {
         if self.open_directories.len() >= MAX_DEPTH {
-            return self.stream_context(Err(malformed_error("contains directories that are nested too deeply")));
+            return self.map_stream_error(Err(malformed_error("contains directories that are nested too deeply")));
         }
         self.check_not_stamp(&meta.name)?;
         let has_existed = self.take_unvisited(&meta.name);
@@ -226,14 +226,14 @@ impl<'a> Unpacker<'a> {
             let unvisited = if is_reused { entry_names(&tree)? } else { BTreeSet::new() };
             Ok((tree, unvisited))
         };
-        let (tree, unvisited) = self.entry_context(&meta.name, enter())?;
+        let (tree, unvisited) = self.map_entry_error(&meta.name, enter())?;
         self.open_directories.push(OpenDirectory { tree, meta, unvisited });
         Ok(())
     }
 
     fn leave_directory(&mut self) -> Result<(), Error> {
         let Some(OpenDirectory { tree, meta, unvisited }) = self.open_directories.pop() else {
-            return self.stream_context(Err(malformed_error("leaves its tree")));
+            return self.map_stream_error(Err(malformed_error("leaves its tree")));
         };
         self.remove_unvisited(&tree, &unvisited)?;
         self.set_attributes(&meta, NodeKind::Dir)
@@ -245,18 +245,18 @@ impl<'a> Unpacker<'a> {
         let target_path = Path::new(OsStr::from_bytes(target_path));
         // The volume contains this host's stamp files, and a hard link would expose one to the guest.
         if STAMPS.iter().any(|stamp| target_path == Path::new(stamp)) {
-            return self.stream_context(Err(malformed_error("contains a hard link to a stamp")));
+            return self.map_stream_error(Err(malformed_error("contains a hard link to a stamp")));
         }
         if self.take_unvisited(name) {
             let identity_of = |path: &Path| Ok::<_, io::Error>(self.root.stat(path)?.device_and_inode);
-            if self.entry_context(name, identity_of(&link_path))?
-                == self.entry_context(name, identity_of(target_path))?
+            if self.map_entry_error(name, identity_of(&link_path))?
+                == self.map_entry_error(name, identity_of(target_path))?
             {
                 return Ok(());
             }
-            self.entry_context(name, properties::remove_all(self.root, &link_path))?;
+            self.map_entry_error(name, properties::remove_all(self.root, &link_path))?;
         }
-        self.entry_context(
+        self.map_entry_error(
             name,
             self.root
                 .node(target_path)
@@ -275,42 +275,42 @@ impl<'a> Unpacker<'a> {
         let directory = self.current_directory();
         let file_name = OsStr::from_bytes(name);
         let remove_result = if has_existed { properties::remove_all(directory, file_name) } else { Ok(()) };
-        self.entry_context(name, remove_result.and_then(|()| create(directory, file_name)))
+        self.map_entry_error(name, remove_result.and_then(|()| create(directory, file_name)))
     }
 
     /// Refuses the name of a stamp file, which a stream must not contain.
     fn check_not_stamp(&self, name: &[u8]) -> Result<(), Error> {
         let is_stamp = self.open_directories.is_empty() && STAMPS.iter().any(|stamp| stamp.as_bytes() == name);
-        if is_stamp { self.stream_context(Err(malformed_error("contains a stamp"))) } else { Ok(()) }
+        if is_stamp { self.map_stream_error(Err(malformed_error("contains a stamp"))) } else { Ok(()) }
     }
 
     /// Sets the attributes of a new entry. The owner is set first, because changing it clears set-uid bits and
     /// capabilities.
     fn set_attributes(&mut self, meta: &Meta, kind: NodeKind) -> Result<(), Error> {
         let node = self.current_directory().node(OsStr::from_bytes(&meta.name));
-        let node = self.entry_context(&meta.name, node)?;
-        self.entry_context(&meta.name, node.chown(meta.uid, meta.gid))?;
+        let node = self.map_entry_error(&meta.name, node)?;
+        self.map_entry_error(&meta.name, node.chown(meta.uid, meta.gid))?;
         let mode = self.set_xattrs(meta, &mut |name, value| node.set_xattr(name, value))?;
         if kind != NodeKind::Symlink {
-            self.entry_context(&meta.name, node.chmod(mode))?;
+            self.map_entry_error(&meta.name, node.chmod(mode))?;
         }
-        self.entry_context(&meta.name, node.set_modified(meta.modified))?;
+        self.map_entry_error(&meta.name, node.set_modified(meta.modified))?;
         self.check_protection(meta, Properties::decode(&meta.xattrs).apply(&node))
     }
 
     /// Checks the result of setting an entry's flags, which is `false` if the immutable or append-only flag could not
     /// be stored.
     fn check_protection(&mut self, meta: &Meta, set_flags_result: io::Result<bool>) -> Result<(), Error> {
-        if self.entry_context(&meta.name, set_flags_result)? {
+        if self.map_entry_error(&meta.name, set_flags_result)? {
             Ok(())
         } else {
-            self.handle_loss(meta, Loss::Protection)
+            self.handle_loss(meta, UnstorableMetadata::Protection)
         }
     }
 
     /// Handles an attribute of an entry that the pool cannot store. A copy continues without the attribute. A move
     /// fails, because the source volume would be deleted, and the attribute lost with it.
-    fn handle_loss(&mut self, meta: &Meta, loss: Loss<'_>) -> Result<(), Error> {
+    fn handle_loss(&mut self, meta: &Meta, loss: UnstorableMetadata<'_>) -> Result<(), Error> {
         if self.progress.is_move() {
             return Err(loss.move_error(self.error_context, &self.path(&meta.name)));
         }
@@ -330,10 +330,10 @@ impl<'a> Unpacker<'a> {
         for (name, value) in meta.xattrs.iter().filter(|(name, _)| super::is_sent_xattr(name)) {
             match set_xattr(OsStr::from_bytes(name), value) {
                 Err(error) if is_unsupported_xattr(name, &error) => {
-                    self.handle_loss(meta, Loss::Xattr(name))?;
+                    self.handle_loss(meta, UnstorableMetadata::Xattr(name))?;
                     mode &= acl::safe_mode_mask(name, value);
                 }
-                other => self.entry_context(&meta.name, other)?,
+                other => self.map_entry_error(&meta.name, other)?,
             }
         }
         Ok(mode)
@@ -341,7 +341,7 @@ impl<'a> Unpacker<'a> {
 
     /// Converts an error from creating the entry `name`. Errors that only an invalid stream can cause are reported as
     /// invalid input, and all others as I/O errors of the pool.
-    fn entry_context<T, E: Into<io::Error>>(&self, name: &[u8], result: Result<T, E>) -> Result<T, Error> {
+    fn map_entry_error<T, E: Into<io::Error>>(&self, name: &[u8], result: Result<T, E>) -> Result<T, Error> {
         result.map_err(|error| {
             let error = error.into();
             let display_name: String = String::from_utf8_lossy(name).chars().take(100).collect();
@@ -372,7 +372,7 @@ impl<'a> Unpacker<'a> {
     }
 
     /// Converts an I/O error from reading the stream to a storage error.
-    fn stream_context<T>(&self, result: io::Result<T>) -> Result<T, Error> {
+    fn map_stream_error<T>(&self, result: io::Result<T>) -> Result<T, Error> {
         result.map_err(|error| stream_read_error(self.error_context, error))
     }
 }

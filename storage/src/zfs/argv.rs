@@ -164,7 +164,7 @@ pub(super) fn snapshot(snapshot: &str) -> Invocation {
 }
 
 /// Like [`snapshot`], and sets `property` on the new snapshot.
-pub(super) fn snapshot_with(snapshot: &str, property: Property<'_>) -> Invocation {
+pub(super) fn snapshot_with_property(snapshot: &str, property: Property<'_>) -> Invocation {
     with_properties(zfs("snapshot").arg("-r"), "-o", &[property]).arg(snapshot)
 }
 
@@ -289,7 +289,7 @@ mod tests {
             set("p/instances/i", ("refquota", "none")),
             inherit("p", "basalt:pool"),
             snapshot("p/images/f@readonly"),
-            snapshot_with("p/views/v@snap-s", ("basalt:guid", "g")),
+            snapshot_with_property("p/views/v@snap-s", ("basalt:guid", "g")),
             rollback("p/instances/i@snap-s"),
             rename("p/images/f", "p/deleted/f"),
             rename("p/instances/i@snap-s", "p/instances/i@kept-k"),

@@ -17,7 +17,7 @@ use super::names::{self, BASE, Dataset, EPOCH, GUID};
 use super::parse::{self, Properties};
 use super::run::is_missing;
 use super::{ZfsStore, argv};
-use crate::{Error, Guid};
+use crate::{Error, StateGuid};
 
 /// A snapshot that a user has taken.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(super) struct UserSnapshot {
     pub(super) has_zvol: bool,
     /// Whether the snapshot is kept as a [backup base](super::bases) when it is removed.
     pub(super) is_backup_base: bool,
-    pub(super) guid: Guid,
+    pub(super) guid: StateGuid,
 }
 
 impl UserSnapshot {
@@ -106,13 +106,13 @@ impl ZfsStore {
         let mount_point = names::path_text(&target.mount_point);
         self.zfs.run("name mount point", argv::set(&dataset.name, ("mountpoint", &mount_point))).await?;
         // zfs-fuse may have mounted the dataset when its mount point was set.
-        self.zfs.unmount_only(&dataset.name).await?;
+        self.zfs.unmount_keeping_mount_point(&dataset.name).await?;
         self.zfs.rename("put volume into place", &dataset.name, &target.name).await
     }
 
     /// Completes the restores that an earlier agent process left unfinished. Only call this while no restore is
     /// running.
-    pub(super) async fn recover_restores(&self) -> Result<(), Error> {
+    pub(super) async fn complete_interrupted_restores(&self) -> Result<(), Error> {
         for (id, number) in self.all_branches().await? {
             match number {
                 None => {
@@ -191,7 +191,8 @@ impl ZfsStore {
                 if names::is_zvol(name) {
                     return None;
                 }
-                let guid: Guid = properties.local_value(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
+                let guid: StateGuid =
+                    properties.local_value(GUID).and_then(|guid| guid.parse().ok()).unwrap_or(id.into());
                 belongs_to_volume.then_some(UserSnapshot {
                     id,
                     dataset,
@@ -240,7 +241,9 @@ impl ZfsStore {
             Err(error) if is_missing(&error) => Ok(false),
             Err(error) if has_clones(error.stderr()) => {
                 self.release_reservations(&dataset.name).await?;
-                self.zfs.rename("move volume to deleted", &dataset.name, &self.dataset_names.new_deleted()).await?;
+                self.zfs
+                    .rename("move volume to deleted", &dataset.name, &self.dataset_names.new_name_for_deleted_dataset())
+                    .await?;
                 Ok(true)
             }
             Err(error) => Err(self.zfs.command_error("destroy", error)),

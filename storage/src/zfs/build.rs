@@ -12,11 +12,11 @@ use super::cut::Interruption;
 use super::names::{self, Dataset, GUID};
 use super::place::Destination;
 use super::quotas::Quotas;
-use super::snapshots::Lease;
+use super::snapshots::CleanupGuard;
 use super::{ZfsStore, argv};
 use crate::confined::Tree;
 use crate::dir::make_empty;
-use crate::{Accounting, Attached, Build, BuildStart, Content, Error, Guid, NewVolume, disk, shift};
+use crate::{Accounting, Attached, Build, BuildStart, Content, Error, NewVolume, StateGuid, disk, shift};
 
 /// How error messages refer to the content that a volume is made from.
 pub(super) const ORIGIN_IN_ERRORS: &str = "the volume's origin";
@@ -38,7 +38,7 @@ pub(super) struct ZfsBuild {
     /// Where the last `zfs send` stream was interrupted, if it was.
     pub(super) interruption: Option<Interruption>,
     /// When this guard is dropped, the dataset is queued for destruction, unless it has become the volume.
-    pub(super) cleanup_guard: Lease,
+    pub(super) cleanup_guard: CleanupGuard,
 }
 
 impl ZfsStore {
@@ -64,7 +64,7 @@ impl ZfsStore {
         base: Option<SnapshotId>,
     ) -> Result<PreparedBuild, Error> {
         // Views are temporary datasets, such as those of earlier builds.
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         let base = match base {
             Some(base) => {
                 let existing_epoch = self.require_volume(new_volume.id).await?.epoch;
@@ -128,7 +128,7 @@ impl ZfsBuild {
 
     async fn clone_base(&self, base: &UserSnapshot) -> Result<(), Error> {
         let zfs = &self.store.zfs;
-        let stamps = self.store.new_stamps(&self.new_volume);
+        let stamps = self.store.new_volume_properties(&self.new_volume);
         let base = base.name();
         let properties = stamps.properties();
         // The lock keeps the base from being moved or removed while it is cloned.
@@ -251,14 +251,14 @@ impl Build for ZfsBuild {
         Ok(attached)
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         self.ensure_dataset().await?;
         self.check_snapshot_unused(id).await?;
         self.validate_state().await?;
         self.store.sync(&self.dataset).await?;
         let name = names::user_snapshot(&self.dataset.name, id);
         let guid = guid.to_string();
-        self.store.zfs.run("take snapshot", argv::snapshot_with(&name, (GUID, &guid))).await
+        self.store.zfs.run("take snapshot", argv::snapshot_with_property(&name, (GUID, &guid))).await
     }
 
     async fn finish(mut self: Box<Self>) -> Result<Attached, Error> {

@@ -131,7 +131,7 @@ impl ZfsStore {
     }
 
     /// Removes images that a crash left incomplete. Only call this while no image is being unpacked.
-    pub(super) async fn sweep_images(&self) -> Result<(), Error> {
+    pub(super) async fn remove_incomplete_images(&self) -> Result<(), Error> {
         let directory = self.dataset_names.directory("images");
         let datasets = self.zfs.get_all(&directory, &["used"]).await?;
         for (name, _) in parse::children(&datasets, &directory) {

@@ -72,7 +72,7 @@ impl Increment {
         self.check_begin_record(&record)?;
         while record.u32_at(0) != END {
             input.read_exact(&mut record.0).await?;
-            let payload_bytes = self.apply(&record, &mut changed_pieces)?;
+            let payload_bytes = self.collect_changes(&record, &mut changed_pieces)?;
             // If the payload is truncated, reading the next record fails.
             tokio::io::copy_buf(&mut (&mut input).take(payload_bytes), &mut tokio::io::sink()).await?;
         }
@@ -99,7 +99,7 @@ impl Increment {
 
     /// Adds the ranges that a record changes to `changed_pieces`, and returns the length of the payload after the
     /// record.
-    fn apply(self, record: &Record, changed_pieces: &mut ChangedPieces) -> io::Result<u64> {
+    fn collect_changes(self, record: &Record, changed_pieces: &mut ChangedPieces) -> io::Result<u64> {
         let kind = record.u32_at(0);
         let object = record.u64_at(8);
         // Each record repeats the GUID of the snapshot, which verifies that the preceding lengths were parsed

@@ -14,12 +14,12 @@ pub(super) const MEMBER: &str = "basalt:member";
 pub(super) const STATE_DIR: &str = "basalt:state-dir";
 pub(super) const POOL: &str = "basalt:pool";
 /// Stamps of a volume: its id, and the epoch (the counter of its owners).
-pub(super) const INSTANCE: &str = "basalt:instance";
+pub(super) const VOLUME_ID: &str = "basalt:instance";
 pub(super) const EPOCH: &str = "basalt:epoch";
 /// Set once the volume is complete.
 pub(super) const READY: &str = "basalt:ready";
 /// Has the value `custom` for a storage volume, as opposed to the root volume of an instance.
-pub(super) const OWNER: &str = "basalt:owner";
+pub(super) const VOLUME_KIND: &str = "basalt:owner";
 pub(super) const CUSTOM: &str = "custom";
 /// On a snapshot: the guid that identifies its content, if the content was copied from another snapshot.
 pub(super) const GUID: &str = "basalt:guid";
@@ -100,7 +100,7 @@ impl Names {
     }
 
     /// A new name for a removed dataset that still has clones.
-    pub(super) fn new_deleted(&self) -> String {
+    pub(super) fn new_name_for_deleted_dataset(&self) -> String {
         format!("{}/{}", self.directory("deleted"), uuid::Uuid::new_v4())
     }
 
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_follow_their_volumes() {
+    fn zvol_names_derive_from_volume_names() {
         for (volume, zvol) in [("p/disk/i", "p/disk/i/disk"), ("p/i@snap-s", "p/i/disk@snap-s")] {
             assert_eq!(zvol_of(volume), zvol);
             assert!(is_zvol(zvol) && !is_zvol(volume));

@@ -28,7 +28,7 @@ use super::build::{PreparedBuild, ZfsBuild};
 use super::names::{self, GUID};
 use super::quotas::LIMIT_PROPERTIES;
 use super::{ZfsStore, argv};
-use crate::{Error, Guid, Native, NativeBuild, NewVolume, Progress};
+use crate::{Error, NativeBuild, NativeStreams, NewVolume, Progress, StateGuid};
 use parts::{Input, MAX_PIECE_BYTES, Output};
 
 /// The first bytes of the stream of a volume with a zvol. No output of `zfs send` starts with them.
@@ -38,7 +38,7 @@ const RESUME_TOKEN_PROPERTY: &str = "receive_resume_token";
 const SHARE_PROPERTIES: [&str; 2] = ["sharenfs", "sharesmb"];
 
 #[async_trait]
-impl Native for ZfsStore {
+impl NativeStreams for ZfsStore {
     fn format(&self) -> &'static str {
         "zfs"
     }
@@ -190,7 +190,7 @@ impl NativeBuild for ZfsBuild {
     async fn receive(
         &mut self,
         point: SnapshotId,
-        guid: Guid,
+        guid: StateGuid,
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {
@@ -261,7 +261,7 @@ impl ZfsBuild {
             return argv::receive(&name, None, &[], excluded_properties);
         }
         let base = self.base.as_ref().map(|base| part.dataset_name(&base.name()));
-        let stamps = self.store.new_stamps(&self.new_volume);
+        let stamps = self.store.new_volume_properties(&self.new_volume);
         let mount_point = names::path_text(&self.dataset.mount_point);
         let properties: Vec<argv::Property<'_>> = match part {
             // The size limit is set when the volume is complete, because an earlier snapshot may be larger.

@@ -31,7 +31,7 @@ pub(crate) use take::take_over;
 const INHERITED_PROPERTIES: [argv::Property<'_>; 3] = [("volmode", "dev"), ("acltype", "posixacl"), ("xattr", "sa")];
 
 /// The member, state directory and pool name that a pool is stamped with, as ZFS user properties.
-struct Owner {
+struct OwnerStamps {
     member: String,
     state_dir: String,
     pool: String,
@@ -49,7 +49,7 @@ enum Ownership {
     Unstamped,
 }
 
-impl Owner {
+impl OwnerStamps {
     fn stamps(&self) -> [argv::Property<'_>; 3] {
         [(MEMBER, &self.member), (STATE_DIR, &self.state_dir), (POOL, &self.pool)]
     }
@@ -59,7 +59,7 @@ struct PoolSetup {
     zfs: Zfs,
     /// The file, device or existing dataset that holds the pool.
     storage: PoolStorage,
-    owner: Owner,
+    owner: OwnerStamps,
     /// The record in the state directory of where the pool was created.
     location_record: LocationRecord,
 }
@@ -77,7 +77,7 @@ pub(super) async fn open(
         setup.create_zpool().await?;
     }
     setup.take_ownership().await?;
-    if let Err(error) = setup.storage.remember_disk(Path::new("/dev/disk")) {
+    if let Err(error) = setup.storage.record_stable_disk_link(Path::new("/dev/disk")) {
         tracing::warn!(pool = %name, %error, "cannot remember the disk of a pool");
     }
     setup.create_directories().await?;
@@ -94,9 +94,9 @@ pub(super) async fn open(
     }
     let store = ZfsStore::new(setup.zfs, keys::pool::VOLUME_ZFS_BLOCKSIZE.of(config));
     store.update_mount_points().await?;
-    store.sweep_images().await?;
-    store.sweep_views().await?;
-    store.recover_restores().await?;
+    store.remove_incomplete_images().await?;
+    store.remove_leftover_views().await?;
+    store.complete_interrupted_restores().await?;
     store.collect_garbage().await?;
     Ok(store)
 }
@@ -127,7 +127,7 @@ impl PoolSetup {
         let flavour = Flavour::detect();
         let error_context = format!("pool {name}");
         daemon::ensure_running(&*host.runner, flavour, &error_context).await?;
-        let owner = Owner {
+        let owner = OwnerStamps {
             member: host.member_name.to_string(),
             state_dir: path_text(&host.state_dir),
             pool: name.to_string(),
@@ -202,7 +202,7 @@ impl PoolSetup {
             .location_record
             .was_created()
             .map_err(|error| self.io_error("look for its previous location", error))?;
-        Ok(was_created.then(|| self.storage.remembered_disk()).flatten().unwrap_or_else(|| vdev.to_owned()))
+        Ok(was_created.then(|| self.storage.recorded_stable_disk_link()).flatten().unwrap_or_else(|| vdev.to_owned()))
     }
 
     async fn is_imported(&self) -> Result<bool, Error> {

@@ -80,7 +80,7 @@ impl ZfsStore {
 
     async fn replace(&self, id: VolumeId, next_branch: &Dataset) -> Result<(), Error> {
         let volume = self.dataset_names.volume(id);
-        let old_dataset = Dataset { name: self.dataset_names.new_deleted(), ..volume.clone() };
+        let old_dataset = Dataset { name: self.dataset_names.new_name_for_deleted_dataset(), ..volume.clone() };
         self.unmount_when_idle(next_branch).await?;
         self.unmount_when_idle(&volume).await?;
         self.release_reservations(&volume.name).await?;

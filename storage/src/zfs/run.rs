@@ -252,12 +252,12 @@ impl Zfs {
 
     /// Unmounts a dataset if it is mounted, and removes the directory that it was mounted on.
     pub(super) async fn unmount(&self, dataset: &Dataset) -> Result<(), Error> {
-        self.unmount_only(&dataset.name).await?;
+        self.unmount_keeping_mount_point(&dataset.name).await?;
         self.remove_directory(&dataset.mount_point).await
     }
 
     /// Unmounts a dataset if it is mounted.
-    pub(super) async fn unmount_only(&self, dataset: &str) -> Result<(), Error> {
+    pub(super) async fn unmount_keeping_mount_point(&self, dataset: &str) -> Result<(), Error> {
         match self.try_run(argv::unmount(dataset)).await {
             Err(error) if !is_missing(&error) && !error.stderr().contains("not currently mounted") => {
                 Err(self.command_error("unmount", error))

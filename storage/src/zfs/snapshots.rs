@@ -19,13 +19,13 @@ use parking_lot::Mutex;
 use tokio::sync::RwLockReadGuard;
 
 use super::branches::{UnfinishedChange, UserSnapshot, has_clones};
-use super::names::{self, Dataset, EPOCH, INSTANCE, OWNER, READY};
+use super::names::{self, Dataset, EPOCH, READY, VOLUME_ID, VOLUME_KIND};
 use super::quotas::{LIMIT_PROPERTIES, Quotas, RESERVATION_PROPERTIES};
 use super::run::is_missing;
 use super::{ZfsStore, argv, parse};
 use crate::changed_blocks::ChangedBlocks;
 use crate::shift::{self, IdMap};
-use crate::{Attached, Error, Guid, Point, ROOTFS, Snapshots, TreeView, disk, filesystem};
+use crate::{Attached, Error, Point, ROOTFS, Snapshots, StateGuid, TreeView, disk, filesystem};
 
 /// Assumed maximum duration in seconds of a ZFS transaction group, and therefore of taking a snapshot.
 const MAX_TRANSACTION_SECS: i64 = 60;
@@ -33,20 +33,20 @@ const MAX_TRANSACTION_SECS: i64 = 60;
 /// Keeps a temporary dataset alive: a view or a volume under construction. After this guard is dropped, the dataset is
 /// destroyed by the next call to the pool that the leftover dataset could affect, for example by taking up space.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct CleanupGuard {
     dataset: Option<Dataset>,
     /// The pool's list of datasets to destroy.
     datasets_to_destroy: Arc<Mutex<Vec<Dataset>>>,
 }
 
-impl Lease {
+impl CleanupGuard {
     /// Cancels the cleanup, because the dataset has become a volume.
     pub(super) fn keep_dataset(&mut self) {
         self.dataset = None;
     }
 }
 
-impl Drop for Lease {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
         self.datasets_to_destroy.lock().extend(self.dataset.take());
     }
@@ -68,7 +68,7 @@ impl Snapshots for ZfsStore {
         Ok(self.guids(id).await?.into_iter().map(|(snapshot, _)| snapshot).collect())
     }
 
-    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, Guid)>, Error> {
+    async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         match self.read_stamp(id).await? {
             Some(stamp) if stamp.is_complete => Ok(self
                 .user_snapshots(id)
@@ -81,7 +81,7 @@ impl Snapshots for ZfsStore {
     }
 
     async fn restore(&self, id: VolumeId, snapshot: SnapshotId) -> Result<Attached, Error> {
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         self.require_volume(id).await?;
         // Release the snapshots kept for incremental backups first, because a newer snapshot would prevent a rollback.
         self.release_bases_of(id).await;
@@ -107,7 +107,7 @@ impl Snapshots for ZfsStore {
     }
 
     async fn remove(&self, id: VolumeId, snapshot: SnapshotId) -> Result<(), Error> {
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         self.recover_unfinished_change(id).await?;
         if !self.zfs.exists(&self.dataset_names.volume(id).name).await? {
             return Ok(());
@@ -134,8 +134,8 @@ impl Snapshots for ZfsStore {
 
     async fn size(&self, id: VolumeId, snapshot: SnapshotId) -> Result<u64, Error> {
         // The size is the length of the snapshot's disk if it has one, and otherwise the space that its files take.
-        let length = disk::length_in(self.view(id, Point::Snapshot(snapshot)).await?).await?;
-        self.destroy_released_views().await;
+        let length = disk::disk_length(self.view(id, Point::Snapshot(snapshot)).await?).await?;
+        self.destroy_released_datasets().await;
         if let Some(length) = length {
             return Ok(length);
         }
@@ -146,7 +146,7 @@ impl Snapshots for ZfsStore {
     }
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         self.require_volume(id).await?;
         match point {
             Point::Now => {
@@ -196,7 +196,7 @@ impl ZfsStore {
         self.zfs.mount(&dataset).await?;
         self.sync_zvol(&dataset).await?;
         let finish_and_sync = move || {
-            let id_map = shift::finish_interrupted(&dataset.rootfs())?;
+            let id_map = shift::finish_interrupted_shift(&dataset.rootfs())?;
             filesystem::sync(&dataset.mount_point)
                 .map(|()| id_map)
                 .map_err(|error| Error::io(names::path_text(&dataset.mount_point), "sync", error))
@@ -208,7 +208,7 @@ impl ZfsStore {
     async fn restore_by_clone(&self, id: VolumeId, user_snapshot: &UserSnapshot) -> Result<(), Error> {
         // The first four are Basalt's user properties: the volume's id, its epoch, whether it is complete, and whether
         // it is a custom volume.
-        const COPIED_PROPERTIES: [&str; 5] = [INSTANCE, EPOCH, READY, OWNER, "recordsize"];
+        const COPIED_PROPERTIES: [&str; 5] = [VOLUME_ID, EPOCH, READY, VOLUME_KIND, "recordsize"];
         // `origins_lock` is held for reading while a clone is created, so that its origin is not moved or removed
         // meanwhile.
         let origins_guard = self.origins_lock.read().await;
@@ -303,8 +303,8 @@ impl ZfsStore {
     }
 
     /// Returns a guard that has the temporary `dataset` destroyed after it is dropped.
-    pub(super) fn cleanup_guard(&self, dataset: Dataset) -> Lease {
-        Lease { dataset: Some(dataset), datasets_to_destroy: self.released_views.clone() }
+    pub(super) fn cleanup_guard(&self, dataset: Dataset) -> CleanupGuard {
+        CleanupGuard { dataset: Some(dataset), datasets_to_destroy: self.released_datasets.clone() }
     }
 
     /// Clones a snapshot and mounts the clone, for reading.
@@ -320,7 +320,7 @@ impl ZfsStore {
         drop(origins_guard);
         let directory: PathBuf = dataset.mount_point.clone();
         let id_map =
-            spawn_blocking("read id map", move || shift::finish_interrupted(&directory.join(ROOTFS))).await??;
+            spawn_blocking("read id map", move || shift::finish_interrupted_shift(&directory.join(ROOTFS))).await??;
         self.add_disk_to_view(
             TreeView::new(dataset.mount_point.clone(), id_map, Some(Box::new(cleanup_guard))),
             &dataset,
@@ -330,8 +330,8 @@ impl ZfsStore {
 
     /// Destroys the temporary datasets whose guards were dropped. A busy dataset is left for the next call: it uses
     /// space, but blocks nothing.
-    pub(super) async fn destroy_released_views(&self) {
-        let lock_released_views = || self.released_views.lock();
+    pub(super) async fn destroy_released_datasets(&self) {
+        let lock_released_views = || self.released_datasets.lock();
         let views = lock_released_views().clone();
         for view in views {
             match self.remove(&view).await {
@@ -343,7 +343,7 @@ impl ZfsStore {
     }
 
     /// Destroys the temporary datasets that an earlier run of the agent has left.
-    pub(super) async fn sweep_views(&self) -> Result<(), Error> {
+    pub(super) async fn remove_leftover_views(&self) -> Result<(), Error> {
         let directory = self.dataset_names.directory("views");
         let datasets = self.zfs.get_children(&directory, &["used"]).await?;
         for (name, _) in parse::children(&datasets, &directory) {

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use basalt_model::{Epoch, InstanceId, VolumeId};
 use basalt_runtime::spawn_blocking;
 
-use super::names::{self, CUSTOM, Dataset, EPOCH, INSTANCE, OWNER, READY};
+use super::names::{self, CUSTOM, Dataset, EPOCH, READY, VOLUME_ID, VOLUME_KIND};
 use super::parse::{self, Properties};
 use super::place::Destination;
 use super::quotas::{LIMIT_PROPERTIES, Quotas, RESERVATION_PROPERTIES, UNWRITTEN_PROPERTY};
@@ -19,16 +19,17 @@ use super::run::Zfs;
 use super::{Flavour, ZfsStore, argv};
 use crate::dir::make_empty;
 use crate::{
-    Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Owner, Space, Volumes, disk, filesystem,
+    Accounting, Attached, Content, Error, FoundVolume, NewVolume, Origin, Space, VolumePurpose, Volumes, disk,
+    filesystem,
 };
 
 /// The ZFS properties from which a [`Stamp`] is read. The first four are user properties of Basalt: the volume's id,
 /// its epoch, the mark that it is complete, and whether it is a storage volume.
 const STAMP_PROPERTIES: [&str; 10] = [
-    INSTANCE,
+    VOLUME_ID,
     EPOCH,
     READY,
-    OWNER,
+    VOLUME_KIND,
     "used",
     UNWRITTEN_PROPERTY,
     LIMIT_PROPERTIES[0],
@@ -58,7 +59,7 @@ impl ZfsStore {
             origins_lock: Default::default(),
             unfinished_volumes: Default::default(),
             exchange_lock: Default::default(),
-            released_views: Default::default(),
+            released_datasets: Default::default(),
             unpack_lock: Default::default(),
             has_no_backup_bases: Default::default(),
             block_size,
@@ -66,7 +67,7 @@ impl ZfsStore {
     }
 
     fn parse_stamp(id: VolumeId, properties: &Properties) -> Stamp {
-        let has_matching_id = properties.local_value(INSTANCE) == Some(id.to_string().as_str());
+        let has_matching_id = properties.local_value(VOLUME_ID) == Some(id.to_string().as_str());
         let epoch = if has_matching_id {
             properties.local_value(EPOCH).and_then(|text| text.parse().ok()).map(Epoch)
         } else {
@@ -75,7 +76,7 @@ impl ZfsStore {
         Stamp {
             epoch: epoch.unwrap_or_default(),
             is_complete: epoch.is_some() && properties.local_value(READY).is_some(),
-            is_custom_volume: properties.local_value(OWNER) == Some(CUSTOM),
+            is_custom_volume: properties.local_value(VOLUME_KIND) == Some(CUSTOM),
             used_bytes: properties
                 .number("used")
                 .map(|used| used.saturating_sub(properties.number(UNWRITTEN_PROPERTY).unwrap_or(0))),
@@ -154,7 +155,7 @@ impl ZfsStore {
 
     /// Creates the dataset of a volume that begins empty, and mounts it.
     pub(super) async fn create_empty(&self, volume: &NewVolume, dataset: &Dataset) -> Result<(), Error> {
-        let stamps = self.new_stamps(volume);
+        let stamps = self.new_volume_properties(volume);
         self.zfs.run("create volume", argv::create(dataset, &stamps.properties())).await?;
         self.zfs.mount(dataset).await?;
         let directory = dataset.mount_point.clone();
@@ -164,7 +165,7 @@ impl ZfsStore {
     }
 
     async fn create_from_origin(&self, volume: &NewVolume, dataset: &Dataset, origin: Origin<'_>) -> Result<(), Error> {
-        let stamps = self.new_stamps(volume);
+        let stamps = self.new_volume_properties(volume);
         let fingerprint = match origin {
             Origin::Empty => {
                 self.create_empty(volume, dataset).await?;
@@ -222,7 +223,7 @@ pub(super) fn make_private(directory: &Path) -> std::io::Result<()> {
 
 fn found_volume(id: VolumeId, stamp: Stamp) -> FoundVolume {
     let Stamp { epoch, is_complete, is_custom_volume, used_bytes, quotas: _ } = stamp;
-    let belongs_to = if is_custom_volume { Owner::Custom } else { Owner::Instance(InstanceId(id.0)) };
+    let belongs_to = if is_custom_volume { VolumePurpose::Custom } else { VolumePurpose::Instance(InstanceId(id.0)) };
     FoundVolume { id, belongs_to, epoch, bytes_used: used_bytes, is_complete }
 }
 
@@ -302,7 +303,7 @@ impl Volumes for ZfsStore {
     }
 
     async fn destroy(&self, id: VolumeId) -> Result<(), Error> {
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         let dataset = self.dataset_names.volume(id);
         let properties = self.zfs.get(&dataset.name, &["origin"]).await?;
         // A dataset that still has clones cannot be destroyed. It is moved below the dataset `deleted`, where
@@ -336,7 +337,7 @@ impl Volumes for ZfsStore {
     }
 
     async fn space(&self) -> Result<Space, Error> {
-        self.destroy_released_views().await;
+        self.destroy_released_datasets().await;
         let properties = self.zfs.get(&self.dataset_names.root_dataset, &["used", "available"]).await?;
         let properties = properties.ok_or_else(|| self.zfs.pool_gone_error())?;
         let used = properties.number("used").unwrap_or(0);
@@ -370,7 +371,7 @@ mod tests {
         let text = "11111111-1111-4111-8111-111111111111";
         let id: VolumeId = text.parse().unwrap();
         for (limit, size) in [("1024", Some(1024)), ("0", None)] {
-            let properties = [(INSTANCE, text), (EPOCH, "1"), (READY, "yes"), ("refquota", limit)];
+            let properties = [(VOLUME_ID, text), (EPOCH, "1"), (READY, "yes"), ("refquota", limit)];
             let lines = properties.map(|(name, value)| format!("p/instances/{text}\t{name}\t{value}\tlocal\n"));
             let runner = Arc::new(ScriptedRunner::new());
             runner.on_prefix(&["zfs", "get"], Answer::ok(lines.concat()));

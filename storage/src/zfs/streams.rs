@@ -58,7 +58,7 @@ impl ZfsStore {
     ) -> Result<(), Error> {
         // Keeps the datasets that are cloned here from being moved or removed.
         let _origins_guard = self.origins_lock.read().await;
-        let stamps = self.new_stamps(new_volume);
+        let stamps = self.new_volume_properties(new_volume);
         let mut properties = stamps.properties();
         // The volume that is replaced may already have branches.
         let first_number =
@@ -74,7 +74,7 @@ impl ZfsStore {
             if source.has_zvol {
                 self.clone_zvol(&source.name(), &branch.name).await?;
             }
-            self.zfs.run("take snapshot", argv::snapshot_with(&name, (GUID, &guid))).await?;
+            self.zfs.run("take snapshot", argv::snapshot_with_property(&name, (GUID, &guid))).await?;
         }
         let source = match selection.content_point {
             Point::Snapshot(snapshot) => self.find_snapshot(from, snapshot).await?.name(),

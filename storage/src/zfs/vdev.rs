@@ -61,7 +61,7 @@ pub(super) fn read_storage(
         }
         (Source::File { path, is_default_path: true, .. }, None) => {
             let existing_name =
-                zpool::name_on(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
+                zpool::read_zpool_name(path).map_err(|error| Error::io(format!("pool {pool}"), "read label", error))?;
             // If the file already has a ZFS label, use the name in the label. A new zpool is named after the member and
             // the pool.
             existing_name.unwrap_or_else(|| default_name(&host.member_name, pool))
@@ -163,21 +163,21 @@ impl PoolStorage {
 
     /// Whether the pool's zpool is on a disk. An unreadable disk, such as a drive without a medium, does not match.
     fn is_on(&self, disk: &Path) -> bool {
-        zpool::name_on(disk).is_ok_and(|name| name.as_ref() == Some(&self.zpool))
+        zpool::read_zpool_name(disk).is_ok_and(|name| name.as_ref() == Some(&self.zpool))
     }
 
-    /// The udev link that [`Self::remember_disk`] has recorded, if it still leads to the pool's zpool. The disk is not
+    /// The udev link that [`Self::record_stable_disk_link`] has recorded, if it still leads to the pool's zpool. The disk is not
     /// found by a search for its ZFS label, because clones of a disk have the same label, and guests can write labels
     /// to their own disks.
-    pub(super) fn remembered_disk(&self) -> Option<PathBuf> {
+    pub(super) fn recorded_stable_disk_link(&self) -> Option<PathBuf> {
         let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)
     }
 
     /// Records one of udev's stable links to the source device. `links_directory` is `/dev/disk`, except in tests.
-    pub(super) fn remember_disk(&self, links_directory: &Path) -> io::Result<()> {
+    pub(super) fn record_stable_disk_link(&self, links_directory: &Path) -> io::Result<()> {
         let Source::Device(source) = &self.source else { return Ok(()) };
-        if self.remembered_disk().is_some() || !self.is_on(source) {
+        if self.recorded_stable_disk_link().is_some() || !self.is_on(source) {
             return Ok(());
         }
         let device = fs::canonicalize(source)?;

@@ -20,7 +20,7 @@ const NVLIST_HEADER_BYTES: usize = 12;
 const STRING_TYPE: usize = 9;
 
 /// The name of the zpool on a file or device. `None` if `vdev` does not exist or has no label.
-pub(crate) fn name_on(vdev: &Path) -> io::Result<Option<String>> {
+pub(crate) fn read_zpool_name(vdev: &Path) -> io::Result<Option<String>> {
     Ok(find_label(vdev)?.map(|(_, name)| name))
 }
 

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::testing::new_container_volume;
-use basalt_storage::{Accounting, Content, Error, ErrorKind, NewVolume, Origin, Owner, Store};
+use basalt_storage::{Accounting, Content, Error, ErrorKind, NewVolume, Origin, Store, VolumePurpose};
 
 use crate::conformance::{id, noise};
 
@@ -28,12 +28,12 @@ pub(crate) async fn snapshots_count(store: &Store) -> Result<(), Error> {
         write(3).unwrap();
         let counted = store.volumes.resize(volume.id, size, accounting).await;
         match volume.belongs_to {
-            Owner::Custom => {
+            VolumePurpose::Custom => {
                 let why = "size: must be at least what the content and its snapshots take";
                 assert_eq!(counted.unwrap_err().to_string(), why);
             }
             // Nobody has resized it, and its guest must start.
-            Owner::Instance(_) => counted?,
+            VolumePurpose::Instance(_) => counted?,
         }
         write(4).unwrap();
         store.volumes.destroy(volume.id).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use basalt_model::pool::PoolKind;
 use basalt_model::{Epoch, SnapshotId};
 use basalt_storage::testing::{make_container_volume, open_root};
-use basalt_storage::{Content, NewVolume, Origin, Owner, Point, open_pool};
+use basalt_storage::{Content, NewVolume, Origin, Point, VolumePurpose, open_pool};
 
 use crate::conformance::{host, id, pool};
 
@@ -35,7 +35,7 @@ async fn an_interrupted_rename_is_completed_and_loses_nothing() {
     let store = open_pool(&host, &name, PoolKind::Dir, &BTreeMap::new()).await.unwrap();
     let found: Vec<_> =
         store.volumes.list().await.unwrap().iter().map(|one| (one.id, one.belongs_to, one.is_complete)).collect();
-    assert_eq!(found, [(to.id, Owner::Custom, true)]);
+    assert_eq!(found, [(to.id, VolumePurpose::Custom, true)]);
     assert_eq!(store.snapshots.guids(to.id).await.unwrap(), [(new, old.into())]);
     for (point, diary) in [(Point::Now, "now"), (Point::Snapshot(new), "then")] {
         let view = store.snapshots.view(to.id, point).await.unwrap();

@@ -9,7 +9,7 @@ use basalt_model::pool::PoolStatus;
 use basalt_model::port::{Liveness, Load};
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Command, Epoch, NetworkName, NodeId};
-use basalt_scheduler::{Decision, Ledger, next_placements_with};
+use basalt_scheduler::{Decision, Ledger, next_placements_with_ledger};
 
 use super::{Report, Sample, Target, cpu_time};
 
@@ -82,7 +82,7 @@ fn fill(state: &mut ClusterState, batch: u32) -> Result<()> {
         for number in round * batch..(round + 1) * batch {
             state.apply(&Command::Instance(InstanceCommand::Create(Box::new(instance(number)))))?;
         }
-        for decision in next_placements_with(&mut ledger, state, &heartbeats, usize::MAX) {
+        for decision in next_placements_with_ledger(&mut ledger, state, &heartbeats, usize::MAX) {
             let Decision::Place { id, node, why } = decision else { bail!("not placed: {decision:?}") };
             state.apply(&Command::Instance(InstanceCommand::ChooseMember { id, epoch: Epoch(1), node, why }))?;
         }

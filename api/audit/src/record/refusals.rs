@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sum_has_what_its_refusals_have_in_common() {
+    fn a_summary_keeps_the_fields_that_its_refusals_have_in_common() {
         let mut refusals = Refusals::default();
         let individual_records = (0..10).filter_map(|n| refusals.add(refused("192.0.2.1", &n.to_string()), false));
         assert_eq!(individual_records.count(), 3);

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_room_for_few_names() {
+    fn the_number_and_length_of_names_are_limited() {
         let config: Map<String, Value> = (0..100).map(|n| (format!("{n}{}", "k".repeat(500)), json!("v"))).collect();
         let names = changed_names(&json!({"config": config}), &Value::Null, false);
         assert_eq!((names.len(), names[0].len()), (MAX_KEYS + 1, MAX_KEY_BYTES + OMITTED.len()));

@@ -14,9 +14,9 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     let view = &call.view;
     let rights = &call.caller.rights;
     let need_names = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
-    // `Need::Tenancy` is the right to manage restricted projects. If the caller has it on the server or in any project,
+    // `Need::ManageTenants` is the right to manage restricted projects. If the caller has it on the server or in any project,
     // it is listed among the server's needs.
-    let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::Tenancy).then_some(Need::Tenancy));
+    let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::ManageTenants).then_some(Need::ManageTenants));
     let visible_projects = view.projects.keys().filter(|project| rights.has_in_project(Need::View, project));
     let identity = super::to_wire(view, &id);
     outcome::without_etag(wire::Current {
@@ -52,7 +52,7 @@ fn has_permission(rights: &Rights, permission: &Permission) -> bool {
     let Permission { project, role } = permission;
     match (project, role) {
         (Some(project), _) => role.needs().iter().all(|need| rights.has_in_project(need, project)),
-        (None, Role::ProjectManager) => rights.has_anywhere(Need::Tenancy),
+        (None, Role::ProjectManager) => rights.has_anywhere(Need::ManageTenants),
         (None, Role::CanViewMetrics) => rights.can_view_metrics,
         (None, _) => role.needs().iter().all(|need| rights.has_on_server(need)),
     }

@@ -1,8 +1,8 @@
-//! Lets a local user change their own password and second factor. A local user is one whose credentials (`Local`) the
+//! Lets a local user change their own password and second factor. A local user is one whose credentials (`LocalCredentials`) the
 //! cluster stores itself. Each change requires the password, so a stolen login (browser session) is not enough.
 
 use basalt_model::access::IdentityId;
-use basalt_model::access::identity::Local;
+use basalt_model::access::identity::LocalCredentials;
 use basalt_model::access::login::{CredentialsSwap, LoginCommand};
 use basalt_port::clock;
 use basalt_service::{Call, Error};
@@ -12,7 +12,7 @@ use super::{begin_password_attempt, credentials, totp, verify_password};
 use crate::authenticator::delay::CountedAttempt;
 use crate::authenticator::{Authenticator, password, propose_login_command};
 
-fn caller_credentials(call: &Call) -> Option<(IdentityId, &Local)> {
+fn caller_credentials(call: &Call) -> Option<(IdentityId, &LocalCredentials)> {
     let id = call.caller.id()?;
     credentials(&call.view, &id).map(|user_credentials| (id, user_credentials))
 }
@@ -100,6 +100,7 @@ pub async fn disable_totp(call: &Call, auth: &Authenticator, body: &TotpPost) ->
     let mut edit = CredentialEdit::begin(call, auth, &body.password).await?;
     let new_credentials = &mut edit.credentials_swap.after;
     totp::consume_code(new_credentials, &body.code, clock::now())?;
-    *new_credentials = Local { password_hash: new_credentials.password_hash.take(), ..Local::default() };
+    *new_credentials =
+        LocalCredentials { password_hash: new_credentials.password_hash.take(), ..LocalCredentials::default() };
     edit.commit(call).await
 }

@@ -1,6 +1,6 @@
 //! The second factor: time-based codes (RFC 6238, with SHA-1 as all authenticator apps support it) and recovery codes.
 
-use basalt_model::access::identity::{Local, Secret};
+use basalt_model::access::identity::{LocalCredentials, Secret};
 use basalt_model::access::{IdentityId, Need};
 use basalt_model::{StateView, Timestamp, keys};
 use basalt_port::clock;
@@ -20,8 +20,10 @@ const RECOVERY_CODE_COUNT: usize = 10;
 pub(crate) fn is_required(view: &StateView, user: &IdentityId) -> bool {
     match keys::cluster::AUTH_REQUIRE_TOTP.of(&view.config) {
         "none" => false,
-        // `Need::Tenancy` is the right to manage restricted projects and their identities.
-        "admins" => view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.has_anywhere(Need::Tenancy)),
+        // `Need::ManageTenants` is the right to manage restricted projects and their identities.
+        "admins" => {
+            view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.has_anywhere(Need::ManageTenants))
+        }
         _ => true,
     }
 }
@@ -33,7 +35,12 @@ pub(crate) fn generate_secret(user: &str) -> Result<TotpSecret, Error> {
 }
 
 /// Sets the TOTP secret in a local user's `credentials` if `code` matches it, and returns new recovery codes.
-pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Timestamp) -> Result<Vec<String>, Error> {
+pub(crate) fn enrol(
+    credentials: &mut LocalCredentials,
+    secret: &str,
+    code: &str,
+    now: Timestamp,
+) -> Result<Vec<String>, Error> {
     let key = BASE32_NOPAD.decode(secret.as_bytes()).ok().filter(|key| key.len() == KEY_BYTES);
     let key = key.ok_or_else(|| Error::invalid("totp_secret", "is not a secret that the server has offered"))?;
     let mismatch_error = || Error::invalid("code", "does not match the secret: check the clock of your device");
@@ -48,7 +55,7 @@ pub(crate) fn enrol(credentials: &mut Local, secret: &str, code: &str, now: Time
 }
 
 /// Accepts a code or a recovery code, and marks it as used.
-pub(crate) fn consume_code(credentials: &mut Local, code: &str, now: Timestamp) -> Result<(), Error> {
+pub(crate) fn consume_code(credentials: &mut LocalCredentials, code: &str, now: Timestamp) -> Result<(), Error> {
     let code = normalize_code(code);
     let key = credentials.totp_secret.as_ref().and_then(|secret| BASE32_NOPAD.decode(secret.0.as_bytes()).ok());
     match key.and_then(|key| matching_step(&key, &code, credentials.last_totp_step, now)) {
@@ -106,7 +113,8 @@ mod tests {
     #[test]
     fn a_code_is_accepted_once_and_within_one_step() {
         let now = Timestamp(0).plus_secs(1000 * STEP_SECONDS);
-        let mut local = Local { totp_secret: Some(Secret(BASE32_NOPAD.encode(KEY))), ..Local::default() };
+        let mut local =
+            LocalCredentials { totp_secret: Some(Secret(BASE32_NOPAD.encode(KEY))), ..LocalCredentials::default() };
         let mut accepts = |step| consume_code(&mut local, &format!("{:06}", code_at(KEY, step)), now).is_ok();
         assert_eq!([998, 1002, 999, 999, 1001, 1000].map(&mut accepts), [false, false, true, false, true, false]);
     }

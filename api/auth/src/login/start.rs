@@ -4,7 +4,7 @@
 //! Logins are stored in the replicated state, unless their link was requested on the unix socket while there was no
 //! quorum. Such a login is kept only in this member's memory (`LoginStore::Memory`).
 
-use basalt_model::access::identity::Local;
+use basalt_model::access::identity::LocalCredentials;
 use basalt_model::access::login::{CredentialsSwap, Login, LoginCommand, LoginId, Source};
 use basalt_model::access::{IdentityId, Method};
 use basalt_model::{Fingerprint, Timestamp, keys};
@@ -120,7 +120,7 @@ async fn start_with_password(
     let (old_credentials, mut new_credentials) = if pending_login.link_hash.is_some() {
         let old_credentials = stored_credentials.ok_or_else(local::wrong_password_error)?.clone();
         let password_hash = Some(auth.hasher.hash(&body.password).await?);
-        (old_credentials.clone(), Local { password_hash, ..old_credentials })
+        (old_credentials.clone(), LocalCredentials { password_hash, ..old_credentials })
     } else {
         let old_credentials = local::verify_password(auth, stored_credentials, &body.password).await?;
         (old_credentials.clone(), old_credentials)

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn text_of_callers_stays_text() {
+    fn control_characters_and_formulas_in_records_are_escaped() {
         let records = [Record {
             id: "1-7".into(),
             identity: "=cmd()".into(),

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow};
 use basalt_client::{Client, Error};
-use basalt_types::backup_target::{RestorePost, RunPost, StoredBackup, VerifyPost};
+use basalt_types::backup_target::{RestorePost, StartBackupPost, StoredBackup, VerifyPost};
 use clap::Subcommand;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -259,10 +259,10 @@ fn create_key(file: &Path) -> Result<()> {
 }
 
 /// Parses `INSTANCE` or `POOL/VOLUME`. Instance names cannot contain a slash.
-fn parse_backup_source(name: &str) -> RunPost {
+fn parse_backup_source(name: &str) -> StartBackupPost {
     match name.split_once('/') {
-        Some((pool, volume)) => RunPost { name: volume.to_owned(), pool: pool.to_owned() },
-        None => RunPost { name: name.to_owned(), pool: String::new() },
+        Some((pool, volume)) => StartBackupPost { name: volume.to_owned(), pool: pool.to_owned() },
+        None => StartBackupPost { name: name.to_owned(), pool: String::new() },
     }
 }
 

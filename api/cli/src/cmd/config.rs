@@ -115,7 +115,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
     match command {
         Command::Get { words, property: true, .. } => {
             let (instance, names) = split_instance(&words)?;
-            let instance_record = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+            let instance_record =
+                client.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?.value;
             names.iter().try_for_each(|name| property::print(&instance_record, name))
         }
         Command::Set { words, property: true, .. } => {
@@ -131,7 +132,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             let config = match &words[..] {
                 [instance, _] => {
                     let instance_record =
-                        client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+                        client.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?.value;
                     if expanded { instance_record.expanded_config } else { instance_record.config }
                 }
                 _ => client.server().await?.value.config,
@@ -150,7 +151,8 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
             if was_set { Ok(()) } else { bail!("{key} is not set") }
         }
         Command::Show { instance: Some(name), expanded, .. } => {
-            let instance_record = client.instance(&name).await.map_err(state::name_if_not_found(&name))?.value;
+            let instance_record =
+                client.instance(&name).await.map_err(state::add_name_to_not_found_error(&name))?.value;
             if expanded {
                 let expanded_fields = Put {
                     config: Some(instance_record.expanded_config.clone()),
@@ -163,7 +165,7 @@ pub(crate) async fn run(context: &Context, command: Command) -> Result<()> {
         }
         Command::Show { instance: None, .. } => output::print(&output::to_yaml(&client.server().await?.value.config)?),
         Command::Edit { instance: Some(name), .. } => {
-            let tagged_instance = client.instance(&name).await.map_err(state::name_if_not_found(&name))?;
+            let tagged_instance = client.instance(&name).await.map_err(state::add_name_to_not_found_error(&name))?;
             let new_value: Put = crate::edit::edit(
                 &writable_fields(tagged_instance.value.clone()),
                 &tagged_instance.value,
@@ -216,7 +218,7 @@ async fn modify_config<T>(
     };
     let (old_instance, new_value, result) = retry_on_conflict(async || {
         let Tagged { value: old_instance, etag } =
-            client.instance(name).await.map_err(state::name_if_not_found(name))?;
+            client.instance(name).await.map_err(state::add_name_to_not_found_error(name))?;
         let mut new_instance = old_instance.clone();
         let result = change.clone()(&mut new_instance.config);
         let new_value = writable_fields(new_instance);

@@ -58,7 +58,7 @@ pub(crate) struct Console {
 pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     let client = context.client()?;
     if args.show_log {
-        let log = client.console_log(&args.name).await.map_err(state::name_if_not_found(&args.name))?;
+        let log = client.console_log(&args.name).await.map_err(state::add_name_to_not_found_error(&args.name))?;
         return output::print(&String::from_utf8_lossy(&log));
     }
     if let Some(file) = args.screenshot {
@@ -87,7 +87,8 @@ pub(crate) async fn console(context: &Context, args: Console) -> Result<()> {
     }
     let (width, height) = terminal::size();
     let request = instance::Console { width, height, kind: "console".to_owned(), force: args.force };
-    let session = client.attach_console(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
+    let session =
+        client.attach_console(&args.name, &request).await.map_err(state::add_name_to_not_found_error(&args.name))?;
     output::eprint_line("Attached to the console. Press Ctrl-A q to detach.");
     let (control_sender, control) = mpsc::channel(16);
     let (input, detach_signal) = DetachableInput::new(tokio::io::stdin());

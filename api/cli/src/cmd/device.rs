@@ -154,8 +154,12 @@ async fn override_device(
     if parent_kind == DeviceParent::Profile {
         bail!("only instances can override devices from profiles");
     }
-    let expanded_devices =
-        client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?.value.expanded_devices;
+    let expanded_devices = client
+        .instance(parent_name)
+        .await
+        .map_err(state::add_name_to_not_found_error(parent_name))?
+        .value
+        .expanded_devices;
     let mut device = find(&expanded_devices, &name)?.clone();
     device.extend(pairs);
     change(client, parent_kind, parent_name, |devices| {
@@ -171,7 +175,7 @@ async fn override_device(
 async fn read(client: &Client, parent_kind: DeviceParent, parent_name: &str) -> Result<Devices> {
     Ok(match parent_kind {
         DeviceParent::Instance => {
-            client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?.value.devices
+            client.instance(parent_name).await.map_err(state::add_name_to_not_found_error(parent_name))?.value.devices
         }
         DeviceParent::Profile => client.object::<Profile>(parent_name).await?.value.devices,
     })
@@ -188,7 +192,7 @@ pub(super) async fn change(
     retry_on_conflict(async || match parent_kind {
         DeviceParent::Instance => {
             let mut tagged_parent =
-                client.instance(parent_name).await.map_err(state::name_if_not_found(parent_name))?;
+                client.instance(parent_name).await.map_err(state::add_name_to_not_found_error(parent_name))?;
             change.clone()(&mut tagged_parent.value.devices)?;
             Ok(client
                 .replace_instance(

@@ -90,7 +90,8 @@ pub(crate) async fn exec(context: &Context, args: Exec) -> Result<u8> {
         cwd: args.cwd.unwrap_or_default(),
         ..instance::Exec::default()
     };
-    let session = context.client()?.exec(&args.name, &request).await.map_err(state::name_if_not_found(&args.name))?;
+    let session =
+        context.client()?.exec(&args.name, &request).await.map_err(state::add_name_to_not_found_error(&args.name))?;
     attach(session, is_interactive, args.disable_stdin).await
 }
 

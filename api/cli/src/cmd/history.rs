@@ -58,7 +58,7 @@ pub(crate) async fn history(context: &Context, args: History) -> Result<()> {
         (Some(member), _) => client.history("cluster/members", member, &args.range).await?,
         (_, Some(pool)) => client.history("storage-pools", pool, &args.range).await?,
         (None, None) => {
-            client.history("instances", &name, &args.range).await.map_err(state::name_if_not_found(&name))?
+            client.history("instances", &name, &args.range).await.map_err(state::add_name_to_not_found_error(&name))?
         }
     };
     let points = to_points(&history);

@@ -45,7 +45,7 @@ pub(crate) async fn info(context: &Context, args: Info) -> Result<()> {
         }
         return output::print(&output::to_yaml(&client.server().await?.value)?);
     };
-    let instance = client.instance_full(name).await.map_err(state::name_if_not_found(name))?;
+    let instance = client.instance_full(name).await.map_err(state::add_name_to_not_found_error(name))?;
     output::print(&describe(&instance)?)?;
     if instance.instance.status_code == state::ERROR
         && let Ok(owner) = client.member(&instance.instance.location).await

@@ -67,7 +67,7 @@ pub(crate) struct Init {
 pub(crate) async fn init(context: &Context, args: Init) -> Result<()> {
     let client = context.conf.local_client();
     let plan = if let Some(path) = &args.preseed {
-        preseed::Preseed::read(&read(path)?)?.into_plan(&client).await?
+        preseed::Preseed::read(&read_file_or_stdin(path)?)?.into_plan(&client).await?
     } else if let Some(token) = &args.join {
         join_plan(token, args.address.as_deref())?
     } else if args.auto || has_settings(&args) {
@@ -86,7 +86,7 @@ fn has_settings(args: &Init) -> bool {
     options.iter().any(|option| option.is_some()) || args.network_address.is_some()
 }
 
-fn read(path: &std::path::Path) -> Result<String> {
+fn read_file_or_stdin(path: &std::path::Path) -> Result<String> {
     if path == std::path::Path::new("-") {
         return edit::read_stdin();
     }

@@ -101,7 +101,7 @@ fn table(profiles: &[Profile]) -> Table {
 
 async fn create(context: &Context, client: &Client, name: String, description: Option<String>) -> Result<()> {
     // Read the YAML on standard input, if there is any. The argument shows which read-only fields to accept and ignore.
-    let stdin_fields: Put = crate::edit::wait_for_object(&Profile::default())?;
+    let stdin_fields: Put = crate::edit::read_object_from_stdin(&Profile::default())?;
     let profile = Profile {
         name: name.clone(),
         description: description.or(stdin_fields.description).unwrap_or_default(),
@@ -123,7 +123,8 @@ async fn modify_instance_profiles(
     change: impl Clone + FnOnce(&mut Vec<String>) -> Result<()>,
 ) -> Result<()> {
     retry_on_conflict(async || {
-        let mut tagged_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?;
+        let mut tagged_instance =
+            client.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?;
         change.clone()(&mut tagged_instance.value.profiles)?;
         Ok(client
             .replace_instance(

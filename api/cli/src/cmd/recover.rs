@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_has_a_driver_and_may_be_elsewhere() {
+    fn a_pool_argument_needs_a_driver_and_may_name_a_member() {
         let found = parse_pool("fast,driver=zfs,source=tank/basalt,location=node2").unwrap();
         assert_eq!((found.name.as_str(), found.driver.as_str(), found.location.as_str()), ("fast", "zfs", "node2"));
         assert_eq!(found.config["source"], "tank/basalt");

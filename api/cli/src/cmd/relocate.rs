@@ -139,7 +139,7 @@ pub(crate) async fn copy(context: &Context, args: Copy) -> Result<()> {
     }
     let source_client = context.client()?;
     let name = args.source.split('/').next().unwrap_or_default();
-    let source = source_client.instance_full(name).await.map_err(state::name_if_not_found(name))?.instance;
+    let source = source_client.instance_full(name).await.map_err(state::add_name_to_not_found_error(name))?.instance;
     let devices = args.destination.devices_of_copy(&source)?;
     let request = Post {
         name: args.name.unwrap_or_default(),

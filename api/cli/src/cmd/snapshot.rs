@@ -119,7 +119,8 @@ fn snapshots_of<'a>(context: &'a Context, client: &'a Client, instance: &'a str)
 
 /// Takes a snapshot and returns its name.
 async fn take_snapshot(context: &Context, client: &Client, instance: &str, request: &SnapshotPost) -> Result<String> {
-    let operation = client.create_snapshot(instance, request).await.map_err(state::name_if_not_found(instance))?;
+    let operation =
+        client.create_snapshot(instance, request).await.map_err(state::add_name_to_not_found_error(instance))?;
     let final_operation = context.wait_for(client, &operation, &format!("Creating a snapshot of {instance}")).await?;
     match final_operation.resources.as_ref().and_then(|resources| resources.get("instances_snapshots")?.first()) {
         Some(url) => Ok(Path::last_segment_of(url)),
@@ -142,7 +143,7 @@ async fn restore(context: &Context, client: &Client, instance: &str, name: &str,
 }
 
 async fn list(client: &Client, instance: &str, output: Output) -> Result<()> {
-    let snapshots = client.snapshots(instance).await.map_err(state::name_if_not_found(instance))?;
+    let snapshots = client.snapshots(instance).await.map_err(state::add_name_to_not_found_error(instance))?;
     output.print_list(&snapshots, || {
         let mut table = Table::new(["NAME", "TAKEN AT", "EXPIRES AT", "SIZE"]);
         for snapshot in &snapshots {

@@ -258,7 +258,7 @@ fn error_with_name(name: &str, error: basalt_client::Error) -> anyhow::Error {
 
 /// Adds the instance name to a not-found error. The API's message has no name, because scripts match the exact message
 /// of LXD and Incus.
-pub(super) fn name_if_not_found(name: &str) -> impl FnOnce(basalt_client::Error) -> anyhow::Error {
+pub(super) fn add_name_to_not_found_error(name: &str) -> impl FnOnce(basalt_client::Error) -> anyhow::Error {
     move |error| if error.is_not_found() { error_with_name(name, error) } else { error.into() }
 }
 

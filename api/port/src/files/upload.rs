@@ -104,7 +104,7 @@ impl Upload {
     /// file already has the new content.
     pub async fn commit(&self, attributes: SetAttributes) -> Result<Arc<dyn OpenFile>, FileError> {
         // Try the new file owner on the temporary file first, so that a refusal leaves the existing file unchanged.
-        if let Err(error) = self.check_owner(attributes).await {
+        if let Err(error) = self.try_new_file_owner(attributes).await {
             self.discard().await;
             return Err(error);
         }
@@ -132,7 +132,7 @@ impl Upload {
         Ok(Arc::clone(existing_file))
     }
 
-    async fn check_owner(&self, attributes: SetAttributes) -> Result<(), FileError> {
+    async fn try_new_file_owner(&self, attributes: SetAttributes) -> Result<(), FileError> {
         if self.existing_file.is_none() || (attributes.uid.is_none() && attributes.gid.is_none()) {
             return Ok(());
         }
@@ -150,8 +150,8 @@ impl Upload {
         }
         // A plain file has only one name and no extended attributes.
         self.temporary_file.sync().await.is_ok()
-            && existing_file.is_plain().await
-            && self.temporary_file.is_plain().await
+            && existing_file.has_no_links_or_xattrs().await
+            && self.temporary_file.has_no_links_or_xattrs().await
     }
 
     async fn replace(&self, existing_file: &dyn OpenFile, attributes: SetAttributes) -> Result<(), FileError> {

@@ -34,7 +34,7 @@ impl Call {
     ) -> Result<PendingMembers, Error> {
         let view = self.latest_view();
         let running_instances = view
-            .profile_users(&old_profile.project, &old_profile.name)
+            .instances_using_profile(&old_profile.project, &old_profile.name)
             .filter(|instance| instance.is_running_or_frozen());
         let running_instances: BTreeMap<String, &Instance> =
             running_instances.map(|instance| (instance.id.to_string(), instance)).collect();

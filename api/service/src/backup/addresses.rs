@@ -18,7 +18,8 @@ pub(crate) type Addresses = BTreeMap<String, Ipv4Addr>;
 /// Returns the dynamically assigned addresses of an instance, including its `former_addresses`.
 pub(crate) fn dynamic_addresses(view: &StateView, instance: &Instance) -> Addresses {
     // `fixed_addresses` is the pair of IPv4 and IPv6 addresses that the user has set.
-    let ports = port::addressed_ports_of(view, instance).into_iter().filter(|port| port.fixed_addresses.0.is_none());
+    let ports =
+        port::ports_with_stored_addresses(view, instance).into_iter().filter(|port| port.fixed_addresses.0.is_none());
     let mut addresses = former_addresses(&instance.spec);
     addresses.extend(ports.filter_map(|port| Some((port.device, port.allocated_addresses?.ipv4?))));
     addresses
@@ -37,7 +38,7 @@ pub(crate) async fn reassign_saved_addresses(call: &Call, id: InstanceId, saved_
     let view = call.latest_view();
     let Some(instance) = view.instances.get(&id) else { return Vec::new() };
     let mut allocations = Vec::new();
-    for port in port::addressed_ports_of(&view, instance) {
+    for port in port::ports_with_stored_addresses(&view, instance) {
         let Some(&address) = saved_addresses.get(&port.device) else { continue };
         // Skip interfaces whose IPv4 address is set by the user, is turned off, or is already the saved one.
         // Like `fixed_addresses`, `addresses()` is a pair of an IPv4 and an IPv6 address.

@@ -157,7 +157,7 @@ impl PendingContent {
             // Each arm waits until the content has been written, and removes the new record if that fails.
             match id {
                 RestoredId::Instance(id) => {
-                    wait::backup::unpacked_or_delete(tasks, id, incoming_volume.deliver(), handle).await
+                    wait::backup::imported_or_delete(tasks, id, incoming_volume.deliver(), handle).await
                 }
                 RestoredId::Volume(id) => {
                     wait::volume::delivered_or_abandon(tasks, id, incoming_volume.deliver(), handle).await

@@ -80,7 +80,7 @@ pub async fn list(call: Call, name: String) -> ListResult<wire::StoredBackup> {
 }
 
 /// Returns the volume id and the URL of the instance or custom volume that the request names.
-fn find_backup_source(call: &Call, body: &wire::RunPost) -> Result<(VolumeId, String), Error> {
+fn find_backup_source(call: &Call, body: &wire::StartBackupPost) -> Result<(VolumeId, String), Error> {
     if body.pool.is_empty() {
         let instance = call.find_instance(&body.name)?;
         return Ok((instance.id.into(), format!("/1.0/instances/{}", instance.name)));
@@ -99,7 +99,7 @@ fn manual_backup_time(now: Timestamp) -> Timestamp {
     Timestamp(now.0 + u64::from(now.0.is_multiple_of(MINUTE_MICROS)))
 }
 
-pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outcome {
+pub async fn start_backup(call: Call, name: String, body: wire::StartBackupPost) -> Outcome {
     let backup_target = find(&call, &name)?.name;
     let (volume, source) = find_backup_source(&call, &body)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume))?;
@@ -125,7 +125,7 @@ pub async fn start_backup(call: Call, name: String, body: wire::RunPost) -> Outc
         .map(|instance| saved_disks::describe_omitted_disks(&call.view, instance, includes_volumes))
         .unwrap_or_default();
     let response = call.continue_in_operation(spec, |call, _| async move {
-        wait::backup_target::saved(&call.tasks, volume, &backup_target, id).await?;
+        wait::backup_target::until_backup_stored(&call.tasks, volume, &backup_target, id).await?;
         Ok(Map::new())
     });
     outcome::with_warnings(
@@ -141,7 +141,7 @@ pub async fn restore(call: Call, name: String, backup_id: String, body: wire::Re
     let backup_target = visible::find_target(&call, &name)?;
     let project = call.project()?;
     // The placement target is the member or the group of members that the request names, if any.
-    let placement_target = new_instance::allowed_target(&call, &project)?;
+    let placement_target = new_instance::allowed_placement_target(&call, &project)?;
     let owner = owner::choose(&call, &project, &placement_target)?;
     call.forward_unless_local(owner)?;
     let wire::RestorePost { name, share_disks, pool, instance_only } = body;

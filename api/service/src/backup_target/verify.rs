@@ -2,18 +2,18 @@
 //!
 //! ```text
 //!  choose a backup --> restore it and compare with the saved data --> start it without network and profiles
-//!    --> check that it runs --> delete it --> record the result (`Verified`)
+//!    --> check that it runs --> delete it --> record the result (`TrialRestoreResult`)
 //! ```
 //! The key `volatile.verifies` of the temporary instance or volume holds this member's id, so that the member deletes
 //! the object when it restarts after a crash. If the member is lost, the leader deletes the object.
 
 use std::time::Duration;
 
-use basalt_model::backup_target::{BackupTarget, Verified};
+use basalt_model::backup_target::{BackupTarget, TrialRestoreResult};
 use basalt_model::command::BackupTargetCommand;
 use basalt_model::instance::{Instance, Intent, Phase};
 use basalt_model::keys::{disk, instance, volume as volume_keys};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::CustomVolume;
 use basalt_model::{BackupTargetName, Command, InstanceId, ProjectName, VolumeId};
 use basalt_port::backup_targets::{StoredBackup, StoredSeries};
@@ -53,7 +53,7 @@ pub(super) enum BackupChoice {
 pub async fn verify(call: Call, name: String, body: wire::VerifyPost) -> Outcome {
     let backup_target = find(&call, &name)?;
     let project = ProjectName::default_project();
-    let owner = owner::choose(&call, &project, &new_instance::allowed_target(&call, &project)?)?;
+    let owner = owner::choose(&call, &project, &new_instance::allowed_placement_target(&call, &project)?)?;
     call.forward_unless_local(owner)?;
     let choice = if body.backup.is_empty() { BackupChoice::Random } else { BackupChoice::Id(body.backup) };
     outcome::started(&start_verification(call, backup_target, choice, body.pool))
@@ -98,7 +98,8 @@ pub(super) fn start_verification(
             Err(error) => ("any backup".to_owned(), Err(error.into())),
         };
         let error_message = outcome.as_ref().err().map(ToString::to_string);
-        let verified = Verified { ended_at: clock::now(), restored_name: backup_label.clone(), failure: error_message };
+        let verified =
+            TrialRestoreResult { ended_at: clock::now(), restored_name: backup_label.clone(), failure: error_message };
         call.propose(Command::BackupTarget(BackupTargetCommand::RecordTrialRestore {
             backup_target: name,
             trial_result: verified,
@@ -107,7 +108,7 @@ pub(super) fn start_verification(
         .await?;
         outcome
             .map(|()| Map::new())
-            .map_err(|error| error.to_refusal(format!("cannot restore {backup_label}: {error}")))
+            .map_err(|error| error.for_whole_request(format!("cannot restore {backup_label}: {error}")))
     })
 }
 
@@ -161,7 +162,7 @@ async fn verify_instance(
 ) -> Result<(), Error> {
     let options = import::ImportOptions {
         project: ProjectName::default_project(),
-        placement_target: Target::Any,
+        placement_target: PlacementTarget::Any,
         name: throwaway_name(),
         pool: pool.to_owned(),
         purpose: import::Purpose::Restore,
@@ -182,7 +183,7 @@ async fn verify_instance(
     let restored_volume_ids = restore_plan.restore(instance_restore, call, handle).await?;
     let outcome = start_and_check_running(call, id).await;
     let request_number = call.set_run_intent_forcibly(id, Intent::Deleted).await?;
-    wait::gone(&call.tasks, id, request_number).await?;
+    wait::until_deleted(&call.tasks, id, request_number).await?;
     new_volumes::delete_and_wait(call, &restored_volume_ids).await?;
     outcome
 }

@@ -85,7 +85,7 @@ fn due_verifications(state: &ClusterState, local_member: NodeId, now: Timestamp)
 
 #[cfg(test)]
 mod tests {
-    use basalt_model::backup_target::{Series, Verified};
+    use basalt_model::backup_target::{Series, TrialRestoreResult};
     use basalt_model::testing::{self, map};
     use basalt_model::volume::CustomVolume;
 
@@ -113,7 +113,8 @@ mod tests {
             (hour(1), Some(25), 48, 1),
             (hour(1), Some(25), 60, 1),
         ] {
-            let trial = tried.map(|at| Verified { ended_at: hour(at), restored_name: String::new(), failure: None });
+            let trial =
+                tried.map(|at| TrialRestoreResult { ended_at: hour(at), restored_name: String::new(), failure: None });
             state.backup_series.insert(
                 (id, target.name.clone()),
                 Series { last_success_at: newest, last_trial_restore: trial, ..Series::new(id) },

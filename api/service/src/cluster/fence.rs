@@ -55,7 +55,7 @@ pub(crate) async fn fence_member(call: Call, member: Member, reviewed_plans: Opt
     let resources = vec![("cluster-members", url)];
     let spec = OperationSpec { description: "Fencing cluster member", resources, ..OperationSpec::default() };
     call.continue_in_operation(spec, move |call, handle| async move {
-        let takeovers = wait::taken_over(&call.tasks, member.id, &lost_instances, &handle).await?;
+        let takeovers = wait::until_taken_over(&call.tasks, member.id, &lost_instances, &handle).await?;
         let plans = render_plans(&call.latest_view(), &member, takeovers);
         Ok(Map::from_iter([("instances".to_owned(), json!(plans))]))
     })
@@ -80,7 +80,7 @@ fn forecast(
     let lost_instances: Vec<&Instance> = view.undeleted_instances_on(member.id).collect();
     // An instance in shared pools needs no standby copy. Each member that can take it over counts as having a copy of
     // age 0.
-    copies.extend(basalt_scheduler::shared_copies(view, &lost_instances));
+    copies.extend(basalt_scheduler::successor_candidates_on_shared_storage(view, &lost_instances));
     let mut fenced_state = simulate_fence(call, member);
     let mut takeovers = Vec::new();
     for (id, successor) in basalt_scheduler::choose_successors(view, &call.member_loads(), &lost_instances, &copies) {

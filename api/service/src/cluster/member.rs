@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_names_the_direction_that_fails() {
+    fn the_message_reports_an_unreachable_or_fenced_member() {
         let mut state = ClusterState { feature_level: 2, ..ClusterState::default() };
         let member = testing::member(NodeId(2), "node2");
         assert_eq!(status_and_message(&state, &member), ("Online", "Fully operational".into()));

@@ -121,13 +121,12 @@ async fn execute_step(call: &Call, step: Step, position_text: &str, handle: &Ope
     let instance = view.instances.get(&step.id).filter(is_still_on_source).filter(|i| i.pending.evacuation.is_none());
     let (Some(instance), Some(target)) = (instance, view.members.get(&step.to)) else { return Ok(false) };
     handle.set_progress("balance_progress", format!("Moving {} to {} ({position_text})", instance.name, target.name));
-    let no_capacity_error =
-        |why: Reason| {
+    let no_capacity_error = |why: Reason| {
         let subject = format!("{}: {} can no longer accept it", instance.name, target.name);
         Error::Refused(why.to_problem(&subject).to_string())
     };
     check_member(&view, &call.member_loads(), &Request::of(&view, instance), target.id).map_err(no_capacity_error)?;
-    let move_error = |why: Error| why.to_refusal(format!("{}: {why}", instance.name));
+    let move_error = |why: Error| why.for_whole_request(format!("{}: {why}", instance.name));
     migrate::move_running(call, instance, target.id, handle).await.map_err(move_error)?;
     Ok(true)
 }
@@ -171,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_hardly_counts() {
+    fn cpu_usage_during_a_start_is_averaged_over_a_long_period() {
         let ran_for = |seconds: u64| {
             let started_at = Timestamp(clock::now().0 - seconds * 1_000_000);
             guest_usage(&LiveState { cpu_ns: 30_000_000_000, started_at, ..LiveState::default() }).busy_cpus

@@ -61,7 +61,7 @@ fn check_damaged_backups(state: &ClusterState, target: &BackupTarget) -> Option<
     let remedy =
         format!("check the storage of the target, then delete what `basalt backup list {name}` shows as damaged");
     // If a verification has failed, the cluster's warning about that failure already reports the damage.
-    let is_unreported = count > 0 && state.failed_trials(target).is_empty();
+    let is_unreported = count > 0 && state.failed_trial_restores(target).is_empty();
     is_unreported
         .then(|| Finding::new(ERROR, "backups", format!("{count} of the backups in {name} cannot be restored"), remedy))
 }

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_model::instance::{Cause, Instance};
+use basalt_model::instance::{Instance, PlacementEvent};
 use basalt_model::port::RaftStatus;
 use basalt_model::{ClusterState, NodeId, Timestamp};
 use basalt_types::diagnosis::Finding;
-use basalt_types::doctor::{Checkup, ERROR, Examined, NOTE, WARNING};
+use basalt_types::doctor::{Checkup, ERROR, HostMeasurements, NOTE, WARNING};
 use basalt_types::manual;
 
 /// Clock skew that is reported as a warning.
@@ -70,11 +70,9 @@ pub(crate) fn merge_host_checkups(
 /// Describes which instances of an unresponsive member were taken over, and which are still on it.
 fn describe_instances(state: &ClusterState, node: NodeId) -> String {
     let was_taken_over = |instance: &&Instance| {
-        instance
-            .pending
-            .placement_reason
-            .as_ref()
-            .is_some_and(|placement| placement.cause == Cause::Failover && placement.previous_owner == Some(node))
+        instance.pending.placement_reason.as_ref().is_some_and(|placement| {
+            placement.cause == PlacementEvent::Failover && placement.previous_owner == Some(node)
+        })
     };
     let taken_over_text = join_names(state.instances.values().filter(was_taken_over));
     let remaining_text = join_names(state.undeleted_instances_on(node).filter(|instance| instance.should_run()));
@@ -99,14 +97,14 @@ pub(crate) fn add_member_differences(
     combined_checkup: &mut Checkup,
 ) {
     // Record that this check has run. Its findings come from `merge_host_checkups`.
-    combined_checkup.add("members", []);
-    combined_checkup.add("releases", check_releases(state));
+    combined_checkup.record_check("members", []);
+    combined_checkup.record_check("releases", check_releases(state));
     if state.members.len() > 1 {
         let port_findings = check_ports(&combined_checkup.hosts, responses);
         let mtu_findings = check_mtu(&combined_checkup.hosts);
-        combined_checkup.add("ports", port_findings);
-        combined_checkup.add("mtu", mtu_findings);
-        combined_checkup.add(
+        combined_checkup.record_check("ports", port_findings);
+        combined_checkup.record_check("mtu", mtu_findings);
+        combined_checkup.record_check(
             "clocks",
             responses.iter().filter_map(|(name, response)| Some(check_clock_skew(response)?.with_location(name))),
         );
@@ -145,7 +143,7 @@ fn check_clock_skew(response: &HostCheckResponse) -> Option<Finding> {
     (skew_micros >= WARNING_SKEW_MICROS).then(|| Finding::new(severity, "clocks", message, remedy))
 }
 
-fn check_ports(hosts: &BTreeMap<String, Examined>, responses: &HostCheckResponses) -> Vec<Finding> {
+fn check_ports(hosts: &BTreeMap<String, HostMeasurements>, responses: &HostCheckResponses) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (source, host) in hosts {
         // Skip destinations that have not answered: such a member already has a finding, and would get another one from
@@ -171,7 +169,7 @@ fn check_ports(hosts: &BTreeMap<String, Examined>, responses: &HostCheckResponse
     findings
 }
 
-fn check_mtu(hosts: &BTreeMap<String, Examined>) -> Vec<Finding> {
+fn check_mtu(hosts: &BTreeMap<String, HostMeasurements>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (source, host) in hosts {
         for (destination, link) in &host.links {

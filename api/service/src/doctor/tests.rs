@@ -1,4 +1,4 @@
-use basalt_model::backup_target::{Run, Series};
+use basalt_model::backup_target::{BackupAttempt, Series};
 use basalt_model::command::{ClusterCommand, Command};
 use basalt_model::instance::{self, Placed};
 use basalt_model::keys::OBJECTS;
@@ -6,9 +6,9 @@ use basalt_model::member::Health;
 use basalt_model::pool::PoolStatus;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{CustomVolume, Stage};
-use basalt_model::warning::{Cause, Kind, Status, Warning};
+use basalt_model::warning::{Kind, Status, Warning, WarningKey};
 use basalt_model::{NodeId, SnapshotId, Version, WarningId};
-use basalt_types::doctor::{Examined, Link};
+use basalt_types::doctor::{HostMeasurements, Link};
 
 use super::*;
 
@@ -35,7 +35,7 @@ impl Bed {
         let mut answers = HostCheckResponses::new();
         for (id, name) in voters.iter().zip(["node1", "node2", "node3"]) {
             state.members.insert(*id, testing::member(*id, name));
-            let host = Examined { began: NOW.0, ended: NOW.0, links: BTreeMap::new() };
+            let host = HostMeasurements { began: NOW.0, ended: NOW.0, links: BTreeMap::new() };
             let checkup = Checkup { hosts: [(name.to_owned(), host)].into(), ..Checkup::default() };
             // A slow answer is no sign of a wrong clock.
             answers.insert(
@@ -60,7 +60,7 @@ impl Bed {
         Bed { state, standing, answers }
     }
 
-    fn host(&mut self, name: &str) -> &mut Examined {
+    fn host(&mut self, name: &str) -> &mut HostMeasurements {
         let Some(HostCheckResponse::Checked { checkup, .. }) = self.answers.get_mut(name) else { panic!("no {name}") };
         checkup.hosts.get_mut(name).unwrap()
     }
@@ -79,7 +79,7 @@ impl Bed {
     fn warn(&mut self, kind: Kind, status: Status, message: &str) {
         let id = WarningId(self.state.cluster_id);
         let message = message.to_owned();
-        let cause = Cause { kind, project: None, entity: "/1.0/storage-pools/p".into(), node: Some(NodeId(2)) };
+        let cause = WarningKey { kind, project: None, entity: "/1.0/storage-pools/p".into(), node: Some(NodeId(2)) };
         self.state
             .warnings
             .insert(id, Warning { id, cause, message, status, count: 1, first_seen: NOW, last_seen: NOW });
@@ -124,7 +124,8 @@ fn a_lost_member_is_one_finding_that_says_what_has_failed_over() {
     bed.answers.insert("node3".into(), HostCheckResponse::Unanswered("refused".into()));
     bed.state.members.get_mut(&NodeId(3)).unwrap().health = Health::Offline { since: NOW };
     let mut web = testing::instance("web");
-    let placed = Placed { cause: instance::Cause::Failover, previous_owner: Some(NodeId(3)), why: String::new() };
+    let placed =
+        Placed { cause: instance::PlacementEvent::Failover, previous_owner: Some(NodeId(3)), why: String::new() };
     web.pending.placement_reason = Some(Box::new(placed));
     bed.state.instances.insert(web.id, web);
     bed.expect(&["error [members] (node3): the member does not answer: refused; other members have taken over web"]);
@@ -187,7 +188,7 @@ fn backups_must_be_recent_and_verified() {
         (days_ago(2), None, &["error [backups]: the backup of", unverified]),
         (days_ago(2), Some("full".to_owned()), &["error [backups]: Backup failure", unverified]),
     ] {
-        let last = Some(Run { id: SnapshotId(id.0), ended_at: at, failure: failed });
+        let last = Some(BackupAttempt { id: SnapshotId(id.0), ended_at: at, failure: failed });
         bed.state
             .backup_series
             .insert((id, target.name.clone()), Series { last_attempt: last, last_success_at: at, ..Series::new(id) });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::decision::warning::find_problems;
 use basalt_model::port::RaftStatus;
-use basalt_model::warning::{Cause, Kind, Status};
+use basalt_model::warning::{Kind, Status, WarningKey};
 use basalt_model::{ClusterState, ProjectName, Timestamp};
 use basalt_types::diagnosis::Finding;
 use basalt_types::doctor::{ERROR, NOTE, WARNING};
@@ -37,7 +37,7 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
 }
 
 /// Returns the findings for the unresolved warnings. `answers` has each member's response to the request to check its
-/// own host. A `Cause` identifies a warning by its kind, member, project and the URL of its object (`entity`).
+/// own host. A `WarningKey` identifies a warning by its kind, member, project and the URL of its object (`entity`).
 pub(crate) fn findings_from_open_warnings(
     state: &ClusterState,
     raft_status: &RaftStatus,
@@ -46,11 +46,11 @@ pub(crate) fn findings_from_open_warnings(
 ) -> Vec<Finding> {
     // Without a quorum no warnings are recorded, so they are also derived from the state here.
     let derived_problems = find_problems(state, &raft_status.voters, now);
-    let mut problems: BTreeMap<&Cause, (&String, Status)> =
+    let mut problems: BTreeMap<&WarningKey, (&String, Status)> =
         derived_problems.iter().map(|(cause, message)| (cause, (message, Status::New))).collect();
     let recorded_warnings = state.warnings.values().filter(|warning| warning.status != Status::Resolved);
     problems.extend(recorded_warnings.map(|warning| (&warning.cause, (&warning.message, warning.status))));
-    let to_finding = |(cause, (message, status)): (&Cause, (&String, Status))| {
+    let to_finding = |(cause, (message, status)): (&WarningKey, (&String, Status))| {
         let member = cause.node.and_then(|node| state.members.get(&node)).map_or("", |member| member.name.as_str());
         if is_covered_by_host_check(cause, message, answers.get(member)) || follows_from_a_lost_member(state, cause) {
             return None;
@@ -70,7 +70,7 @@ pub(crate) fn findings_from_open_warnings(
 }
 
 /// Whether a warning only repeats that a member is offline.
-fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
+fn follows_from_a_lost_member(state: &ClusterState, cause: &WarningKey) -> bool {
     if matches!(cause.kind, Kind::LowVoters | Kind::ImageReplicas) {
         return state.members.keys().any(|node| !state.is_online(*node));
     }
@@ -81,7 +81,7 @@ fn follows_from_a_lost_member(state: &ClusterState, cause: &Cause) -> bool {
 
 /// Whether the host check of the affected member (`answer`) makes a warning redundant: the check either reports the
 /// same problem, or shows that the problem is gone.
-fn is_covered_by_host_check(cause: &Cause, message: &str, answer: Option<&HostCheckResponse>) -> bool {
+fn is_covered_by_host_check(cause: &WarningKey, message: &str, answer: Option<&HostCheckResponse>) -> bool {
     match (answer, cause.kind) {
         (Some(HostCheckResponse::Unanswered(_)), Kind::OfflineMember) => true,
         // A `MissingHostFacility` warning with a project is about one instance, which the host checks do not cover.

@@ -54,7 +54,8 @@ impl RightsLease {
             return local_login::wait_until_ended(self.local_login.clone()).await;
         }
         // These three needs allow only reading. `Protocol::Cluster` means that the caller is another member.
-        if matches!(self.need, Need::Nothing | Need::View | Need::Inspect) || self.caller.protocol == Protocol::Cluster
+        if matches!(self.need, Need::Nothing | Need::View | Need::ViewCluster)
+            || self.caller.protocol == Protocol::Cluster
         {
             return self.wait_until_revoked().await;
         }

@@ -15,18 +15,23 @@ use crate::error::Error;
 
 impl Trust {
     /// Returns the scope in which `rights` grant `need`. `Need::Nothing` marks a route that requires no right. On such
-    /// a route, only administrators, who have `Need::Cluster`, get `Trust::Full`; other callers get the projects that
+    /// a route, only administrators, who have `Need::EditCluster`, get `Trust::Full`; other callers get the projects that
     /// they may view.
     fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
         let (need_for_full_trust, need) =
-            if need == Need::Nothing { (Need::Cluster, Need::View) } else { (need, need) };
+            if need == Need::Nothing { (Need::EditCluster, Need::View) } else { (need, need) };
         if rights.has_on_server(need_for_full_trust) {
             Trust::Full
         } else if rights.has_on_server(need) {
             Trust::Projects(view.projects.keys().cloned().collect())
         } else {
             Trust::Projects(
-                rights.project_needs.keys().filter(|project| rights.has_in_project(need, project)).cloned().collect(),
+                rights
+                    .needs_granted_by_project
+                    .keys()
+                    .filter(|project| rights.has_in_project(need, project))
+                    .cloned()
+                    .collect(),
             )
         }
     }

@@ -47,8 +47,8 @@ impl Call {
             // A cached image was fetched from an image server for an instance, rather than imported by a user.
             || image.cached
             || !self.caller.is_trusted()
-            // `Need::Guest` is the right to access the data of guests, including exports.
-            || self.caller.has_right(Need::Guest, &image.project)
+            // `Need::GuestData` is the right to access the data of guests, including exports.
+            || self.caller.has_right(Need::GuestData, &image.project)
         {
             return Ok(());
         }

@@ -19,7 +19,7 @@ pub(crate) fn keep_root_disk(view: &StateView, project: &ProjectName, current_sp
 }
 
 /// Returns the devices of a snapshot that refer to a deleted object, each with a description of that object.
-pub(crate) fn devices_with_deleted_targets(
+pub(crate) fn devices_with_missing_references(
     view: &StateView,
     project: &ProjectName,
     spec: &Spec,
@@ -41,7 +41,7 @@ pub(crate) fn deleted_profiles(view: &StateView, project: &ProjectName, spec: &S
     spec.profiles.iter().filter(|profile| view.profile_of(project, profile).is_none()).cloned().collect()
 }
 
-/// Describes the omitted profiles and devices: the results of `deleted_profiles` and `devices_with_deleted_targets`.
+/// Describes the omitted profiles and devices: the results of `deleted_profiles` and `devices_with_missing_references`.
 pub(crate) fn describe_omissions(profiles: &[ProfileName], devices: &BTreeMap<String, String>) -> Vec<String> {
     let profiles = profiles.iter().map(|profile| format!("profile {profile}"));
     let devices = devices.iter().map(|(name, missing_object)| format!("device {name}, which needs {missing_object}"));

@@ -57,7 +57,11 @@ pub(crate) fn remove_source_addresses(
 
 /// Like [`remove_source_addresses`], for a copy that is refreshed. The copy also keeps its fixed addresses for which
 /// the request has no value.
-pub(crate) fn keep_own_addresses(requested_devices: &mut Devices, source_devices: &Devices, current_devices: &Devices) {
+pub(crate) fn drop_source_addresses_keeping_own(
+    requested_devices: &mut Devices,
+    source_devices: &Devices,
+    current_devices: &Devices,
+) {
     remove_source_addresses(requested_devices, source_devices, current_devices);
     for (name, device) in requested_devices {
         let Some(current_device) = current_devices.get(name).filter(|current_device| {

@@ -70,7 +70,7 @@ pub(crate) fn build_spec(
     };
     // A snapshot may refer to profiles and other objects that have since been deleted. Clients repeat the snapshot's
     // configuration in their request, so such a reference is dropped even if the request has it.
-    let broken_devices = adapt::devices_with_deleted_targets(&call.view, &instance.project, &source_spec);
+    let broken_devices = adapt::devices_with_missing_references(&call.view, &instance.project, &source_spec);
     let mut unusable_devices = devices.clone();
     unusable_devices.retain(|name, device_config| {
         broken_devices.contains_key(name) && source_spec.devices.get(name) == Some(device_config)
@@ -84,7 +84,7 @@ pub(crate) fn build_spec(
     let snapshots = if without_snapshots { Vec::new() } else { assign_snapshot_ids(call, &instance) };
     let mut devices = spec::validate_devices(&call.view, devices, &source_spec.devices)?;
     // Remove the source's fixed addresses that the copy cannot use. A refreshed copy keeps its own fixed addresses.
-    address::keep_own_addresses(
+    address::drop_source_addresses_keeping_own(
         &mut devices,
         &address::unavailable_addresses(&call.view, project, &source_spec.devices),
         refreshed_devices,
@@ -142,8 +142,10 @@ pub(crate) fn omission_warnings(call: &Call, body: &Post) -> Result<Vec<String>,
     }
     let (Instance { project, .. }, _, source_spec) = find_source(call, &call.project()?, body)?;
     let profiles = adapt::deleted_profiles(&call.view, &project, &source_spec);
-    let omissions =
-        adapt::describe_omissions(&profiles, &adapt::devices_with_deleted_targets(&call.view, &project, &source_spec));
+    let omissions = adapt::describe_omissions(
+        &profiles,
+        &adapt::devices_with_missing_references(&call.view, &project, &source_spec),
+    );
     let deletion_warning =
         (!omissions.is_empty()).then(|| format!("the copy omits what was deleted: {}", omissions.join("; ")));
     let mut unavailable_addresses = address::unavailable_addresses(&call.view, &call.project()?, &source_spec.devices);

@@ -88,7 +88,8 @@ impl VolumeCopies {
         let devices = view.expanded_devices(&instance.project, &instance.spec);
         for volume in view.volumes_of(&source_at_copy_time) {
             let mut volume_devices = devices.clone();
-            volume_devices.retain(|_, device_config| device::is_volume(device_config, &volume.pool, &volume.name));
+            volume_devices
+                .retain(|_, device_config| device::refers_to_volume(device_config, &volume.pool, &volume.name));
             if volume.content == Content::Iso || volume_devices.values().all(|config| disk::READONLY.of(config)) {
                 continue;
             }
@@ -102,7 +103,7 @@ impl VolumeCopies {
         }
         if let Some(first_volume) = copies.volumes.first() {
             call.forward_unless_local(first_volume.record.owner)?;
-            copies.apply_to_preview(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
+            copies.apply_to_simulated_view(&Command::Instance(InstanceCommand::Create(Box::new(instance.clone()))))?;
         }
         Ok(Some(copies))
     }
@@ -154,9 +155,9 @@ impl VolumeCopies {
             ..empty_volume
         };
         let create_command = VolumeCommand::Create { volume: Box::new(record.clone()), snapshots: snapshots.clone() };
-        self.apply_to_preview(&Command::Volume(create_command)).map_err(|error| copy_error(source, &error))?;
+        self.apply_to_simulated_view(&Command::Volume(create_command)).map_err(|error| copy_error(source, &error))?;
         let ready_report = VolumeCommand::Report { id: record.id, epoch: record.epoch, report: Report::Ready };
-        self.apply_to_preview(&Command::Volume(ready_report))?;
+        self.apply_to_simulated_view(&Command::Volume(ready_report))?;
         self.warnings
             .push(format!("the copy of storage volume {}/{} is named {pool}/{name}", source.pool, source.name));
         self.volumes.push(NewVolume { source_volume_id: source.id, record: record.clone(), snapshots });
@@ -194,7 +195,7 @@ impl VolumeCopies {
     }
 
     /// Applies a command to `simulated_view`, to find out whether the cluster would accept it.
-    fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
+    fn apply_to_simulated_view(&mut self, command: &Command) -> Result<(), Error> {
         self.simulated_view.check_new_snapshots(command).map_err(Error::Forbidden)?;
         let mut state = ClusterState::clone(&self.simulated_view);
         state.apply(command)?;
@@ -219,7 +220,7 @@ impl VolumeCopies {
                 let creation = async {
                     call.propose(Command::Volume(create_command)).await?;
                     created_volumes.push(record.id);
-                    wait::volume::created_or_abandon(&call.tasks, record.id, handle).await
+                    wait::volume::created_or_delete(&call.tasks, record.id, handle).await
                 };
                 creation.await.map_err(|error| match call.view.volumes.get(source) {
                     Some(source) => copy_error(source, &error),
@@ -303,7 +304,7 @@ async fn delete_snapshot(call: &Call, volume: VolumeId, snapshot: SnapshotId) {
 
 fn copy_error(volume: &CustomVolume, error: &Error) -> Error {
     let CustomVolume { pool, name, .. } = volume;
-    error.to_refusal(format!(
+    error.for_whole_request(format!(
         "cannot copy storage volume {pool}/{name}: {error} (`--device DEVICE,type=none` copies the instance without it)"
     ))
 }
@@ -318,7 +319,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
     // An automatic copy is a volume that was copied as part of making `copy`.
     let is_automatic_copy = |device_config: &Map| {
         copy_volumes.iter().any(|volume| {
-            copied_from(copy, volume).is_some() && device::is_volume(device_config, &volume.pool, &volume.name)
+            copied_from(copy, volume).is_some() && device::refers_to_volume(device_config, &volume.pool, &volume.name)
         })
     };
     let mut copy_devices = view.expanded_devices(&copy.project, &copy.spec);
@@ -333,7 +334,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
             continue;
         }
         for (name, device_config) in &source_devices {
-            if !device::is_volume(device_config, &source_volume.pool, &source_volume.name)
+            if !device::refers_to_volume(device_config, &source_volume.pool, &source_volume.name)
                 || disk::READONLY.of(device_config)
             {
                 continue;
@@ -346,7 +347,7 @@ pub(super) fn check_refresh(view: &StateView, source: &Instance, copy: &Instance
             // An automatic copy of a volume that the source used earlier does not count as a replacement: the refresh
             // would not update it, and the user would not notice.
             let is_replacement = |requested_device: &Map| {
-                !device::is_volume(requested_device, &source_volume.pool, &source_volume.name)
+                !device::refers_to_volume(requested_device, &source_volume.pool, &source_volume.name)
                     && !is_automatic_copy(requested_device)
             };
             let is_requested = body.devices.get(name).is_some_and(is_replacement);

@@ -12,7 +12,7 @@ use serde_json::Map;
 use super::copy_volumes::VolumeCopies;
 use super::image_source::{local_image_source, resolve_remote_image, resolve_source_image};
 use super::migrate::receive;
-use super::new_instance::{allowed_target, choose_name};
+use super::new_instance::{allowed_placement_target, choose_name};
 use super::{copy, refresh, restore, size, volatile};
 use crate::backup::omission_warnings;
 use crate::call::Call;
@@ -153,7 +153,7 @@ fn create_from_remote_image(call: Call, mut body: Post, remote_image: RemoteImag
 
 pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instance, Error> {
     let project = call.project()?;
-    size::add_type_limits(&mut body.config, &body.instance_type)?;
+    size::add_instance_type_limits(&mut body.config, &body.instance_type)?;
     // Clients set `stateful` for a copy whose source has saved memory.
     if body.stateful && body.source.kind != "copy" {
         return Err(Error::invalid("stateful", "applies only to copies: no other source has saved memory"));
@@ -191,7 +191,7 @@ pub(super) fn new_instance_record(call: &Call, mut body: Post) -> Result<Instanc
         created_at: now,
         last_used_at: if body.start { now } else { Timestamp::NEVER },
         generation: Generation(1),
-        placement_target: allowed_target(call, &project)?,
+        placement_target: allowed_placement_target(call, &project)?,
         desired_run: Run { intent: if body.start { Intent::Running } else { Intent::Stopped }, ..Run::stopped() },
         placement: Placement::Unplaced { refusal: None },
         report: None,

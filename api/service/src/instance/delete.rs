@@ -25,7 +25,7 @@ pub(crate) fn check_deletable(call: &Call, instance: &Instance) -> Result<(), Er
 }
 
 /// Refuses to replace the content of a protected instance, because that destroys the data just as a deletion does.
-pub(crate) fn check_replaceable(call: &Call, instance: &Instance) -> Result<(), Error> {
+pub(crate) fn check_not_protected_from_replacement(call: &Call, instance: &Instance) -> Result<(), Error> {
     if call.view.is_delete_protected(instance) {
         Err(Error::Refused(format!(
             "instance {} is protected, and this would replace its content: set security.protection.delete=false on it \
@@ -72,7 +72,7 @@ fn start_deletion(call: &Call, instance: Instance) -> Outcome {
     let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
     let operation_spec = call.instance_operation("Deleting instance", &instance);
     call.continue_in_operation(operation_spec, |call, _| async move {
-        wait::gone(&call.tasks, instance.id, request_number).await?;
+        wait::until_deleted(&call.tasks, instance.id, request_number).await?;
         call.publish_instance_event("instance-deleted", &instance);
         Ok(Map::new())
     })

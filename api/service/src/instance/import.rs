@@ -21,7 +21,7 @@ use basalt_model::command::InstanceCommand;
 use basalt_model::instance::{Instance, Kind, Placement, Run, Spec};
 use basalt_model::pool::Pool;
 use basalt_model::snapshot::{Snapshot, Stage};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     Command, Epoch, Generation, InstanceId, InstanceName, PoolName, ProfileName, ProjectName, SnapshotId, StateView,
     Timestamp, VolumeId, device, keys, quota, restriction,
@@ -46,7 +46,7 @@ use translate::{ForeignSpec, Translated};
 #[derive(Debug, Clone)]
 pub struct ImportOptions {
     pub project: ProjectName,
-    pub placement_target: Target,
+    pub placement_target: PlacementTarget,
     /// Empty to use the name in the file.
     pub name: String,
     pub pool: String,

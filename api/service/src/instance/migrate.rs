@@ -13,7 +13,7 @@ use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Instance, MovePlan, Phase, Spec};
 use basalt_model::keys::project::RESTRICTED_CLUSTER_GROUPS;
 use basalt_model::snapshot::Snapshot;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{Command, Epoch, InstanceId, InstanceName, NodeId, PoolName, ProjectName, StateView, device, quota};
 use basalt_port::Downtime;
 use basalt_scheduler::Choice;
@@ -73,7 +73,7 @@ impl MoveProposal {
             None => owning_member(instance),
         };
         if plan.project != instance.project
-            && unchanged_owner.is_some_and(|owner| !call.view.may_be_on(&plan.project, owner))
+            && unchanged_owner.is_some_and(|owner| !call.view.project_may_use_member(&plan.project, owner))
         {
             let why = format!(
                 "project {} may not use the instance's member ({RESTRICTED_CLUSTER_GROUPS}): choose another one \
@@ -151,7 +151,7 @@ pub(crate) async fn relocate(call: Call, instance: Instance, body: Rename) -> Ou
     }
     // A client can preview a move to learn which member the scheduler would choose, and then name that member in
     // `planned_member`. That member then becomes the destination in `command`.
-    let planned_choice = plan::apply_planned_member(&call, instance.id, &mut command, &body.planned_member)?;
+    let planned_choice = plan::set_planned_destination(&call, instance.id, &mut command, &body.planned_member)?;
     let warning =
         spec::lost_interface::warning(&call.view, &instance.project, &instance.spec, &plan.project, &plan.spec);
     let MovePlan { name, project, .. } = plan;
@@ -300,10 +300,10 @@ fn owning_member(instance: &Instance) -> Option<NodeId> {
     instance.placement.owner().map(|(node, _)| node)
 }
 
-fn named_member(view: &StateView, target: &Target) -> Option<NodeId> {
+fn named_member(view: &StateView, target: &PlacementTarget) -> Option<NodeId> {
     match target {
-        Target::Member(name) => view.member_named(name).map(|m| m.id),
-        Target::Any | Target::Group(_) => None,
+        PlacementTarget::Member(name) => view.member_named(name).map(|m| m.id),
+        PlacementTarget::Any | PlacementTarget::Group(_) => None,
     }
 }
 
@@ -318,7 +318,7 @@ fn build_move_plan(call: &Call, instance: &Instance, body: &Rename) -> Result<Mo
         text => InstanceName::new(text).map_err(|e| Error::invalid("name", e))?,
     };
     let target = match call.target() {
-        Some(_) => new_instance::allowed_target(call, &project)?,
+        Some(_) => new_instance::allowed_placement_target(call, &project)?,
         None => instance.placement_target.clone(),
     };
     let spec = planned_spec(call, instance, &project, body)?;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{GroupName, InstanceName, MemberName, ProjectName, keys, restriction};
 
 use super::petname;
@@ -21,7 +21,7 @@ pub(crate) fn choose_name(call: &Call, project: &ProjectName, requested_name: &s
 }
 
 /// Returns the placement target in `?target=member` or `?target=@group`, if the project allows it.
-pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Error> {
+pub fn allowed_placement_target(call: &Call, project: &ProjectName) -> Result<PlacementTarget, Error> {
     let requested_target = parse_target(call)?;
     // Callers with full access may place instances anywhere.
     if call.caller.has_full_access() {
@@ -29,31 +29,35 @@ pub fn allowed_target(call: &Call, project: &ProjectName) -> Result<Target, Erro
     }
     let Some(project) = call.view.projects.get(project) else { return Ok(requested_target) };
     let is_allowed = match &requested_target {
-        Target::Any => true,
-        Target::Member(_) => !restriction::blocks(project, &keys::project::RESTRICTED_CLUSTER_TARGET),
-        Target::Group(group) => restriction::allowed_groups(project).is_none_or(|groups| groups.contains(group)),
+        PlacementTarget::Any => true,
+        PlacementTarget::Member(_) => {
+            !restriction::is_blocked_by_restriction(project, &keys::project::RESTRICTED_CLUSTER_TARGET)
+        }
+        PlacementTarget::Group(group) => {
+            restriction::allowed_groups(project).is_none_or(|groups| groups.contains(group))
+        }
     };
     if is_allowed {
         Ok(requested_target)
     } else {
         let key = match requested_target {
-            Target::Group(_) => keys::project::RESTRICTED_CLUSTER_GROUPS.name(),
-            Target::Any | Target::Member(_) => keys::project::RESTRICTED_CLUSTER_TARGET.name(),
+            PlacementTarget::Group(_) => keys::project::RESTRICTED_CLUSTER_GROUPS.name(),
+            PlacementTarget::Any | PlacementTarget::Member(_) => keys::project::RESTRICTED_CLUSTER_TARGET.name(),
         };
         let name = project.name.as_str();
         Err(Error::restricted(key, &format!("project {name:?} does not allow this target: omit it")))
     }
 }
 
-fn parse_target(call: &Call) -> Result<Target, Error> {
+fn parse_target(call: &Call) -> Result<PlacementTarget, Error> {
     match call.target().map(|text| (text, text.strip_prefix('@'))) {
-        None => Ok(Target::Any),
+        None => Ok(PlacementTarget::Any),
         // As long as the cluster group `default` has no record in the state, it implicitly contains every member.
-        Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(Target::Any),
+        Some((_, Some(group))) if call.view.is_implicit_default_group(group) => Ok(PlacementTarget::Any),
         Some((_, Some(group))) => {
             let name = GroupName::from_str(group).map_err(|e| Error::invalid("target", e))?;
             if call.view.cluster_groups.contains_key(&name) {
-                Ok(Target::Group(name))
+                Ok(PlacementTarget::Group(name))
             } else {
                 Err(Error::NotFound(format!("Cluster group {group:?}")))
             }
@@ -61,7 +65,7 @@ fn parse_target(call: &Call) -> Result<Target, Error> {
         Some((member, None)) => {
             let name = MemberName::from_str(member).map_err(|e| Error::invalid("target", e))?;
             match call.view.member_named(&name) {
-                Some(_) => Ok(Target::Member(name)),
+                Some(_) => Ok(PlacementTarget::Member(name)),
                 None => Err(Error::NotFound(format!("Cluster member {member:?}"))),
             }
         }

@@ -2,7 +2,7 @@
 //! of members.
 
 use basalt_model::command::InstanceCommand;
-use basalt_model::instance::{Cause, Instance, Origin, Placed};
+use basalt_model::instance::{Instance, Origin, Placed, PlacementEvent};
 use basalt_model::{ClusterState, Command, Epoch};
 use basalt_scheduler::{Choice, initial_choice};
 use basalt_types::instance::{Post, Source};
@@ -32,15 +32,17 @@ pub fn explain(call: &Call, instance: &Instance) -> Option<Placement> {
     // Evacuations, rebalancing and failover record no reason per instance, so each has a fixed default reason.
     // `Some("")` shows only the scheduler's recorded explanation (`why`), and `None` shows no reason at all.
     let (cause, message, default_reason) = match cause {
-        Cause::Creation => ("creation", "Placed here when it was created".into(), Some("")),
-        Cause::Target => ("target", "Chosen with --target".into(), None),
-        Cause::Move => ("move", format!("Moved from {source_member}"), Some("")),
-        Cause::Evacuation => {
+        PlacementEvent::Creation => ("creation", "Placed here when it was created".into(), Some("")),
+        PlacementEvent::Target => ("target", "Chosen with --target".into(), None),
+        PlacementEvent::Move => ("move", format!("Moved from {source_member}"), Some("")),
+        PlacementEvent::Evacuation => {
             ("evacuation", format!("Evacuated from {source_member}"), Some("it had capacity for the instance"))
         }
-        Cause::Return => ("return", format!("Returned from {source_member} after an evacuation"), None),
-        Cause::Rebalancing => ("rebalancing", format!("Rebalanced from {source_member}"), Some("it was less loaded")),
-        Cause::Failover => {
+        PlacementEvent::Return => ("return", format!("Returned from {source_member} after an evacuation"), None),
+        PlacementEvent::Rebalancing => {
+            ("rebalancing", format!("Rebalanced from {source_member}"), Some("it was less loaded"))
+        }
+        PlacementEvent::Failover => {
             let default_reason = "it had the newest standby copy among the members with capacity";
             ("failover", format!("Taken over when {source_member} was lost"), Some(default_reason))
         }

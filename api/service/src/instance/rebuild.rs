@@ -21,7 +21,7 @@ use crate::{pull, wait};
 /// Replaces the root file system with an empty one or with that of an image.
 pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
     let instance = call.find_instance(&name)?;
-    delete::check_replaceable(&call, &instance)?;
+    delete::check_not_protected_from_replacement(&call, &instance)?;
     check_owner_online(&call, &instance)?;
     let mut source = body.source;
     if !matches!(source.kind.as_str(), "image" | "none") {
@@ -50,7 +50,7 @@ pub async fn rebuild(call: Call, name: String, body: Rebuild) -> Outcome {
         handle.forbid_cancel();
         call.view = call.latest_view();
         let instance = call.find_instance(&name)?;
-        delete::check_replaceable(&call, &instance)?;
+        delete::check_not_protected_from_replacement(&call, &instance)?;
         let spec = rebuilt_spec(&call, &instance, &image_source::local_image_source(&fingerprint))?;
         let epoch = propose_rebuild(&call, &instance, spec).await?;
         wait_for_rebuild(&call, &instance, epoch, &handle).await

@@ -31,7 +31,7 @@ pub(crate) fn find_copy_to_refresh(call: &Call, body: &Post) -> Result<Option<In
 
 /// Gives `target` the content of its source, and the same snapshots if snapshots are copied at all.
 pub(crate) async fn refresh(call: Call, target: Instance, body: Post) -> Outcome {
-    delete::check_replaceable(&call, &target)?;
+    delete::check_not_protected_from_replacement(&call, &target)?;
     check_owner_online(&call, &target)?;
     let project: ProjectName = call.project()?;
     let (source, source_snapshot, _) = copy::find_source(&call, &project, &body)?;

@@ -15,7 +15,7 @@ use basalt_model::{ClusterState, Command, InstanceId, StateView};
 use basalt_port::clock;
 use serde_json::{Map, json};
 
-use super::adapt::{deleted_profiles, describe_omissions, devices_with_deleted_targets, keep_root_disk};
+use super::adapt::{deleted_profiles, describe_omissions, devices_with_missing_references, keep_root_disk};
 use super::shared_volumes::{self, SourceLocation};
 use super::{address, delete, protection, set_aside, volatile};
 use crate::call::Call;
@@ -32,7 +32,7 @@ const FORCE_STOP: StopMode = StopMode { force: true, timeout_secs: None };
 pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &str, stateful: bool) -> Outcome {
     let short_name = snapshot_name.strip_prefix(&format!("{}/", instance.name)).unwrap_or(snapshot_name);
     let restored_snapshot = snapshot::find_of_instance(&call.view, instance, short_name)?;
-    delete::check_replaceable(call, instance)?;
+    delete::check_not_protected_from_replacement(call, instance)?;
     fail_if_some(wait::owner_offline_error(&call.view, instance.id))?;
     let saved_memory = if stateful { restored_snapshot.spec.saved_memory_id() } else { None };
     if stateful && saved_memory.is_none() {
@@ -40,7 +40,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
     }
     if stateful
         && let Some((device, missing_object)) =
-            devices_with_deleted_targets(&call.view, &instance.project, &restored_snapshot.spec).first_key_value()
+            devices_with_missing_references(&call.view, &instance.project, &restored_snapshot.spec).first_key_value()
     {
         let why = format!(
             "its memory depends on device {device}, which needs {missing_object}: restore it without --stateful"
@@ -119,7 +119,7 @@ pub(crate) async fn restore(call: &Call, instance: &Instance, snapshot_name: &st
 /// give the same result on members of earlier releases.
 async fn withdraw_stale_start(call: &Call, instance: &Instance) -> Result<(), Error> {
     let is_down =
-        !instance.is_running_or_starting() && !instance.current_report().is_some_and(Report::starts_by_itself);
+        !instance.is_running_or_starting() && !instance.current_report().is_some_and(Report::awaits_automatic_start);
     // The request is withdrawn by a stop request. An ephemeral instance is skipped, because a stop can delete it.
     if is_down && matches!(instance.desired_run.intent, Intent::Running | Intent::Frozen) && !instance.spec.ephemeral {
         call.set_run_intent_forcibly(instance.id, Intent::Stopped).await?;
@@ -232,7 +232,7 @@ fn restored_spec(view: &StateView, instance: &Instance, restored_snapshot: &Snap
     if view.root_pool(project, &spec) != view.root_pool(project, current_spec) {
         keep_root_disk(view, project, current_spec, &mut spec);
     }
-    let invalid_devices = devices_with_deleted_targets(view, project, &spec);
+    let invalid_devices = devices_with_missing_references(view, project, &spec);
     set_aside::disable_own_devices(view, project, &mut spec, invalid_devices.keys());
     // The settings of a deleted profile are unknown, so preserve the instance's current traffic filters and security
     // keys instead.

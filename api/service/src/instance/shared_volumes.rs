@@ -201,7 +201,8 @@ pub(crate) fn keep_own_disks(
         };
         kept_devices.push((name.clone(), copy_device.clone()));
         let is_refreshed = view.volumes_of(copy).into_iter().any(|volume| {
-            device::is_volume(copy_device, &volume.pool, &volume.name) && refreshed_from(view, copy, volume).is_some()
+            device::refers_to_volume(copy_device, &volume.pool, &volume.name)
+                && refreshed_from(view, copy, volume).is_some()
         });
         if !is_refreshed {
             warnings.push(format!("{} keeps its own device {name}, without the data of the source: {why}", copy.name));

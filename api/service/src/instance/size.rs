@@ -12,7 +12,7 @@ const VALID_AMOUNTS: std::ops::RangeInclusive<f64> = 0.01..=100_000.0;
 ///
 /// # Errors
 /// `instance_type` is not of the form `c2-m4`. The type names of public clouds are not supported.
-pub(crate) fn add_type_limits(config: &mut Map, instance_type: &str) -> Result<(), Error> {
+pub(crate) fn add_instance_type_limits(config: &mut Map, instance_type: &str) -> Result<(), Error> {
     if instance_type.is_empty() {
         return Ok(());
     }
@@ -67,18 +67,18 @@ mod tests {
             ("c1.5", map(&[("limits.cpu", "2"), ("limits.cpu.allowance", "75%")])),
         ] {
             let mut config = Map::new();
-            add_type_limits(&mut config, given).unwrap();
+            add_instance_type_limits(&mut config, given).unwrap();
             assert_eq!(config, limits, "{given}");
         }
         for bad in ["t2.micro", "c2-", "c2m4", "c0", "m-1", "c1-c2", "cinf", "é"] {
-            assert!(add_type_limits(&mut Map::new(), bad).unwrap_err().to_string().contains("c2-m4"), "{bad}");
+            assert!(add_instance_type_limits(&mut Map::new(), bad).unwrap_err().to_string().contains("c2-m4"), "{bad}");
         }
     }
 
     #[test]
     fn limits_in_the_request_take_precedence() {
         let mut config = map(&[("limits.cpu", "1"), ("limits.memory", "")]);
-        add_type_limits(&mut config, "c2-m4").unwrap();
+        add_instance_type_limits(&mut config, "c2-m4").unwrap();
         assert_eq!(config, map(&[("limits.cpu", "1"), ("limits.memory", "4096MiB")]));
     }
 }

@@ -37,7 +37,7 @@ fn parse_state_change(state: &ClusterState, instance: &Instance, body: &StatePut
     let memory = memory::requested_memory_handling(state, instance, body)?;
     let is_running = instance.is_running_or_frozen();
     let is_frozen = instance.phase() == Some(Phase::Frozen);
-    let starts_by_itself = instance.current_report().is_some_and(Report::starts_by_itself);
+    let starts_by_itself = instance.current_report().is_some_and(Report::awaits_automatic_start);
     // An instance that failed to start must accept a stop request, because it can be renamed only after that request.
     let has_failed = instance.phase() == Some(Phase::Failed) && instance.desired_run.intent != Intent::Stopped;
     let refuse = |why: &str| Err(Error::Refused(why.into()));

@@ -131,7 +131,7 @@ pub(crate) fn without_unchanged_volatile(current_spec: &Spec, mut new_spec: Spec
 
 /// Returns the command that removes `volatile.apply_template` if the instance has that key and `new_spec` lacks it. A
 /// separate command is needed because the cluster keeps volatile keys that an update omits.
-pub(crate) fn template_withdrawal_command(instance: &Instance, new_spec: &Spec) -> Option<Command> {
+pub(crate) fn apply_template_removal_command(instance: &Instance, new_spec: &Spec) -> Option<Command> {
     let is_withdrawn =
         instance.spec.config.contains_key(APPLY_TEMPLATE_KEY) && !new_spec.config.contains_key(APPLY_TEMPLATE_KEY);
     if !is_withdrawn {

@@ -156,12 +156,12 @@ async fn update(call: &Call, current_acl: &Acl, new_acl: Acl) -> Outcome {
     spec::check_plain_text("config", &new_acl.config)?;
     // Fails if a member leaves its firewall unchanged because it runs guests that the cluster does not know. Such
     // guests may use any ACL of the default project, the only project that has bridges.
-    call.check_members_can_apply(|_| current_acl.project.is_default()).await?;
+    call.check_members_can_change_firewall(|_| current_acl.project.is_default()).await?;
     let expect = Expect::Present(call.expected_generation(current_acl.generation));
     let commit = call.propose(Command::Acl(AclCommand::Put { acl: Box::new(new_acl), expect })).await?;
     call.publish_project_event("network-acl-updated", path(&current_acl.id()), &current_acl.project);
     let networks = networks_using_acls(&call.view, &BTreeSet::from([current_acl.id()]));
-    call.await_network_changes(networks, commit.version).await?.add_warning(outcome::done())
+    call.await_network_changes(networks, commit.version).await?.add_warning_to(outcome::done())
 }
 
 /// Returns the networks that use one of the ACLs, directly or on an instance's interface.

@@ -11,7 +11,7 @@ use basalt_types::address_set as wire;
 use basalt_types::network::Rename;
 
 use super::acl::networks_using_acls;
-use super::listen::clean_config;
+use super::listen::validated_config_without_unset_keys;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
@@ -24,7 +24,7 @@ fn to_wire(call: &Call, set: &AddressSet) -> wire::AddressSet {
         description: set.description.clone(),
         config: set.config.clone(),
         addresses: set.addresses.clone(),
-        used_by: call.visible_urls(call.view.address_set_user_urls(&set.id())),
+        used_by: call.visible_urls(call.view.urls_of_acls_using_set(&set.id())),
         project: set.project.to_string(),
     }
 }
@@ -73,7 +73,7 @@ pub async fn create(call: Call, body: wire::AddressSet) -> Outcome {
     let name = SetName::new(body.name).map_err(|e| Error::invalid("name", e))?;
     let description = body.description;
     let addresses = trim_addresses(body.addresses);
-    let config = clean_config(body.config)?;
+    let config = validated_config_without_unset_keys(body.config)?;
     let project = call.network_project()?;
     let set = AddressSet { description, project, config, addresses, ..AddressSet::new(name) };
     let id = set.id();
@@ -86,7 +86,7 @@ pub async fn put(call: Call, name: String, body: wire::Put) -> Outcome {
     let current_set = find(&call, &name)?;
     let set = AddressSet {
         description: body.description.unwrap_or_default(),
-        config: clean_config(body.config.unwrap_or_default())?,
+        config: validated_config_without_unset_keys(body.config.unwrap_or_default())?,
         addresses: trim_addresses(body.addresses.unwrap_or_default()),
         ..current_set.clone()
     };
@@ -97,7 +97,10 @@ pub async fn patch(call: Call, name: String, body: wire::Put) -> Outcome {
     let current_set = find(&call, &name)?;
     let mut set = current_set.clone();
     set.description = body.description.unwrap_or(set.description);
-    set.config = clean_config(spec::config_after_patch(&current_set.config, body.config.unwrap_or_default()))?;
+    set.config = validated_config_without_unset_keys(spec::config_after_patch(
+        &current_set.config,
+        body.config.unwrap_or_default(),
+    ))?;
     set.addresses = body.addresses.map_or(set.addresses, trim_addresses);
     update(&call, &current_set, set).await
 }
@@ -106,14 +109,14 @@ async fn update(call: &Call, current_set: &AddressSet, set: AddressSet) -> Outco
     call.check_etag(|| compute_etag(current_set))?;
     // Refuse the change if a member would not update its firewall. Only sets of the default project can affect bridges.
     let is_member_affected = |_| current_set.project.is_default();
-    call.check_members_can_apply(is_member_affected).await?;
+    call.check_members_can_change_firewall(is_member_affected).await?;
     let expect = Expect::Present(call.expected_generation(current_set.generation));
     let version = propose_put(call, set, expect).await?;
     call.publish_project_event("network-address-set-updated", path(&current_set.id()), &current_set.project);
     let acls: BTreeSet<AclKey> = call.view.acls_using_set(&current_set.id()).map(Acl::id).collect();
     let pending_members = call.await_network_changes(networks_using_acls(&call.view, &acls), version).await?;
     // The warning names the members on which the change has not taken effect yet, if there are any.
-    pending_members.add_warning(outcome::done())
+    pending_members.add_warning_to(outcome::done())
 }
 
 async fn propose_put(call: &Call, set: AddressSet, expect: Expect) -> Result<Version, Error> {

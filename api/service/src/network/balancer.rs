@@ -13,7 +13,7 @@ use super::listen;
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
-use crate::spec::taken_port::balancer_ranges;
+use crate::spec::taken_port::balancer_listen_ranges;
 use crate::{etag, spec};
 
 fn to_wire(balancer: &Balancer) -> wire::Balancer {
@@ -111,20 +111,21 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
     let balancer = Balancer {
         listen_address: listen::parse_address("listen_address", &body.listen_address)?,
         description: body.description,
-        config: listen::clean_config(body.config)?,
+        config: listen::validated_config_without_unset_keys(body.config)?,
         backends: parse_backends(body.backends)?,
         ports: parse_ports(body.ports)?,
         generation: Generation(1),
     };
     // The balancer must not listen on a port that the cluster itself uses.
-    listen::check_cluster_ports(&call, &network, balancer.listen_address, &balancer_ranges(&balancer)).await?;
+    listen::check_ports_unused_by_cluster(&call, &network, balancer.listen_address, &balancer_listen_ranges(&balancer))
+        .await?;
     let location = url(&network, balancer.listen_address);
     let event_source = path(&network, balancer.listen_address);
     let project = network.project.clone();
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen_address: balancer.listen_address };
     // No proxy device may listen on the balancer's ports. The last argument holds the ports that the balancer had
     // before, which are exempt from the check.
-    listen::check_proxies(&call, &network, &balancer_ranges(&balancer), &BTreeSet::new())?;
+    listen::check_ports_unused_by_proxies(&call, &network, &balancer_listen_ranges(&balancer), &BTreeSet::new())?;
     let expect = Expect::Absent;
     let command = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let commit = call.propose(Command::Network(command)).await?;
@@ -132,14 +133,14 @@ pub async fn create(call: Call, network_name: String, body: wire::Balancer) -> O
     // `pending_members` are the members that have not finished yet. The response names them in a warning.
     let pending_members = call.await_network_or_undo(network, commit.version, Command::Network(removal)).await?;
     call.publish_project_event("network-load-balancer-created", event_source, &project);
-    pending_members.add_warning(outcome::created(&location))
+    pending_members.add_warning_to(outcome::created(&location))
 }
 
 pub async fn put(call: Call, network_name: String, listen_address: String, body: wire::BalancerPut) -> Outcome {
     let (network, current_balancer) = find(&call, &network_name, &listen_address)?;
     let balancer = Balancer {
         description: body.description.unwrap_or_default(),
-        config: listen::clean_config(body.config.unwrap_or_default())?,
+        config: listen::validated_config_without_unset_keys(body.config.unwrap_or_default())?,
         backends: parse_backends(body.backends.unwrap_or_default())?,
         ports: parse_ports(body.ports.unwrap_or_default())?,
         ..current_balancer.clone()
@@ -151,8 +152,10 @@ pub async fn patch(call: Call, network_name: String, listen_address: String, bod
     let (network, current_balancer) = find(&call, &network_name, &listen_address)?;
     let mut balancer = current_balancer.clone();
     balancer.description = body.description.unwrap_or(balancer.description);
-    balancer.config =
-        listen::clean_config(spec::config_after_patch(&current_balancer.config, body.config.unwrap_or_default()))?;
+    balancer.config = listen::validated_config_without_unset_keys(spec::config_after_patch(
+        &current_balancer.config,
+        body.config.unwrap_or_default(),
+    ))?;
     if let Some(backends) = body.backends {
         balancer.backends = parse_backends(backends)?;
     }
@@ -166,13 +169,18 @@ async fn update(call: &Call, network: NetworkKey, current_balancer: &Balancer, b
     call.check_etag(|| compute_etag(current_balancer))?;
     let event_source = path(&network, current_balancer.listen_address);
     let project = network.project.clone();
-    listen::check_proxies(call, &network, &balancer_ranges(&balancer), &balancer_ranges(current_balancer))?;
+    listen::check_ports_unused_by_proxies(
+        call,
+        &network,
+        &balancer_listen_ranges(&balancer),
+        &balancer_listen_ranges(current_balancer),
+    )?;
     let expect = Expect::Present(call.expected_generation(current_balancer.generation));
     let command = NetworkCommand::PutBalancer { network: network.clone(), balancer: Box::new(balancer), expect };
     let commit = call.propose(Command::Network(command)).await?;
     call.publish_project_event("network-load-balancer-updated", event_source, &project);
     let pending_members = call.await_network_changes([network], commit.version).await?;
-    pending_members.add_warning(outcome::done())
+    pending_members.add_warning_to(outcome::done())
 }
 
 pub async fn delete(call: Call, network_name: String, listen_address: String) -> Outcome {
@@ -182,5 +190,5 @@ pub async fn delete(call: Call, network_name: String, listen_address: String) ->
     let removal = NetworkCommand::RemoveBalancer { network: network.clone(), listen_address };
     let commit = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-load-balancer-deleted", event_source, &project);
-    call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())
+    call.await_network_changes([network], commit.version).await?.add_warning_to(outcome::done())
 }

@@ -13,7 +13,7 @@ use super::{listen, reach};
 use crate::call::Call;
 use crate::error::Error;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
-use crate::spec::taken_port::forward_ranges;
+use crate::spec::taken_port::forward_listen_ranges;
 use crate::{etag, spec};
 
 fn to_wire(forward: &Forward) -> wire::Forward {
@@ -88,14 +88,15 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     let forward = Forward {
         listen_address: listen::parse_address("listen_address", &body.listen_address)?,
         description: body.description,
-        config: listen::clean_config(body.config)?,
+        config: listen::validated_config_without_unset_keys(body.config)?,
         ports: parse_ports(body.ports)?,
         generation: Generation(1),
     };
-    listen::check_cluster_ports(&call, &network, forward.listen_address, &forward_ranges(&forward)).await?;
+    listen::check_ports_unused_by_cluster(&call, &network, forward.listen_address, &forward_listen_ranges(&forward))
+        .await?;
     let previous_ranges = BTreeSet::new();
-    listen::check_proxies(&call, &network, &forward_ranges(&forward), &previous_ranges)?;
-    call.check_network_can_apply(&network).await?;
+    listen::check_ports_unused_by_proxies(&call, &network, &forward_listen_ranges(&forward), &previous_ranges)?;
+    call.check_members_can_apply_network_change(&network).await?;
     let location = url(&network, forward.listen_address);
     let event_source = path(&network, forward.listen_address);
     let project = network.project.clone();
@@ -112,14 +113,14 @@ pub async fn create(call: Call, network_name: String, body: wire::Forward) -> Ou
     call.publish_project_event("network-forward-created", event_source, &project);
     let previous_forward = None;
     let warnings = reach::unreachable_target_warnings(&call, &network, &forward, previous_forward).await;
-    outcome::with_warnings(pending_members.add_warning(outcome::created(&location)), warnings)
+    outcome::with_warnings(pending_members.add_warning_to(outcome::created(&location)), warnings)
 }
 
 pub async fn put(call: Call, network_name: String, listen_address: String, body: wire::ForwardPut) -> Outcome {
     let (network, current_forward) = find(&call, &network_name, &listen_address)?;
     let forward = Forward {
         description: body.description.unwrap_or_default(),
-        config: listen::clean_config(body.config.unwrap_or_default())?,
+        config: listen::validated_config_without_unset_keys(body.config.unwrap_or_default())?,
         ports: parse_ports(body.ports.unwrap_or_default())?,
         ..current_forward.clone()
     };
@@ -130,8 +131,10 @@ pub async fn patch(call: Call, network_name: String, listen_address: String, bod
     let (network, current_forward) = find(&call, &network_name, &listen_address)?;
     let mut forward = current_forward.clone();
     forward.description = body.description.unwrap_or(forward.description);
-    forward.config =
-        listen::clean_config(spec::config_after_patch(&current_forward.config, body.config.unwrap_or_default()))?;
+    forward.config = listen::validated_config_without_unset_keys(spec::config_after_patch(
+        &current_forward.config,
+        body.config.unwrap_or_default(),
+    ))?;
     if let Some(ports) = body.ports {
         forward.ports = parse_ports(ports)?;
     }
@@ -140,9 +143,15 @@ pub async fn patch(call: Call, network_name: String, listen_address: String, bod
 
 async fn update(call: &Call, network: NetworkKey, current_forward: &Forward, forward: Forward) -> Outcome {
     call.check_etag(|| compute_etag(current_forward))?;
-    listen::check_cluster_ports(call, &network, forward.listen_address, &forward_ranges(&forward)).await?;
-    listen::check_proxies(call, &network, &forward_ranges(&forward), &forward_ranges(current_forward))?;
-    call.check_network_can_apply(&network).await?;
+    listen::check_ports_unused_by_cluster(call, &network, forward.listen_address, &forward_listen_ranges(&forward))
+        .await?;
+    listen::check_ports_unused_by_proxies(
+        call,
+        &network,
+        &forward_listen_ranges(&forward),
+        &forward_listen_ranges(current_forward),
+    )?;
+    call.check_members_can_apply_network_change(&network).await?;
     let event_source = path(&network, current_forward.listen_address);
     let project = network.project.clone();
     let expect = Expect::Present(call.expected_generation(current_forward.generation));
@@ -151,16 +160,16 @@ async fn update(call: &Call, network: NetworkKey, current_forward: &Forward, for
     call.publish_project_event("network-forward-updated", event_source, &project);
     let pending_members = call.await_network_changes([network.clone()], commit.version).await?;
     let warnings = reach::unreachable_target_warnings(call, &network, &forward, Some(current_forward)).await;
-    outcome::with_warnings(pending_members.add_warning(outcome::done()), warnings)
+    outcome::with_warnings(pending_members.add_warning_to(outcome::done()), warnings)
 }
 
 pub async fn delete(call: Call, network_name: String, listen_address: String) -> Outcome {
     let (network, Forward { listen_address, .. }) = find(&call, &network_name, &listen_address)?;
-    call.check_network_can_apply(&network).await?;
+    call.check_members_can_apply_network_change(&network).await?;
     let event_source = path(&network, listen_address);
     let project = network.project.clone();
     let removal = NetworkCommand::RemoveForward { network: network.clone(), listen_address };
     let commit = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-forward-deleted", event_source, &project);
-    call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())
+    call.await_network_changes([network], commit.version).await?.add_warning_to(outcome::done())
 }

@@ -26,7 +26,7 @@ pub(crate) fn parse_address(field: &str, text: &str) -> Result<IpAddr, Error> {
 
 /// Checks that listening on `ports` of `listen_address` would not take a TCP or UDP port that the cluster itself uses.
 /// Each `ListenRange` has a transport protocol, an address, and the first and last port.
-pub(crate) async fn check_cluster_ports(
+pub(crate) async fn check_ports_unused_by_cluster(
     call: &Call,
     network: &NetworkKey,
     listen_address: IpAddr,
@@ -59,7 +59,7 @@ async fn has_address(host: String, address: IpAddr) -> bool {
 }
 
 /// Checks that no proxy device listens on the ports that are in `new_ports` but not in `old_ports`.
-pub(crate) fn check_proxies(
+pub(crate) fn check_ports_unused_by_proxies(
     call: &Call,
     network: &NetworkKey,
     new_ports: &BTreeSet<ListenRange>,
@@ -78,7 +78,7 @@ pub(crate) fn check_proxies(
 ///
 /// # Errors
 /// A key or value contains characters that are not allowed.
-pub(crate) fn clean_config(mut config: Map) -> Result<Map, Error> {
+pub(crate) fn validated_config_without_unset_keys(mut config: Map) -> Result<Map, Error> {
     spec::check_plain_text("config", &config)?;
     config.retain(|_, value| !value.is_empty());
     Ok(config)

@@ -54,8 +54,9 @@ pub(crate) fn leases(call: &Call, network: &Network) -> Vec<Lease> {
     for instance in visible_instances {
         // A port is a network interface of the instance. `fixed_addresses` are its IPv4 and IPv6 addresses, if the user
         // has set them.
-        for port in
-            port::addressed_ports_of(&call.view, instance).into_iter().filter(|p| p.network.is_same_network(network))
+        for port in port::ports_with_stored_addresses(&call.view, instance)
+            .into_iter()
+            .filter(|p| p.network.is_same_network(network))
         {
             let (ipv4, ipv6) = port.addresses();
             let fixed_addresses = [port.fixed_addresses.0.map(IpAddr::V4), port.fixed_addresses.1.map(IpAddr::V6)];

@@ -92,7 +92,7 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     let peer = Peer {
         name: PeerName::new(body.name).map_err(|e| Error::invalid("name", e))?,
         description: body.description,
-        config: listen::clean_config(body.config)?,
+        config: listen::validated_config_without_unset_keys(body.config)?,
         target,
         generation: Generation(1),
     };
@@ -105,19 +105,22 @@ pub async fn create(call: Call, name: String, body: wire::Peer) -> Outcome {
     // Waits for the members to apply the change, and proposes `removal` if one of them cannot set up the network.
     let pending_members = call.await_network_or_undo(network, commit.version, removal).await?;
     call.publish_project_event("network-peer-created", event_source, &project);
-    pending_members.add_warning(outcome::created(&location))
+    pending_members.add_warning_to(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, peer: String, body: Put) -> Outcome {
     let (network, current_peer) = find(&call, &name, &peer)?;
-    let config = listen::clean_config(body.config.unwrap_or_default())?;
+    let config = listen::validated_config_without_unset_keys(body.config.unwrap_or_default())?;
     let peer = Peer { description: body.description.unwrap_or_default(), config, ..current_peer.clone() };
     update(&call, network.id(), &current_peer, peer).await
 }
 
 pub async fn patch(call: Call, name: String, peer: String, body: Put) -> Outcome {
     let (network, current_peer) = find(&call, &name, &peer)?;
-    let config = listen::clean_config(spec::config_after_patch(&current_peer.config, body.config.unwrap_or_default()))?;
+    let config = listen::validated_config_without_unset_keys(spec::config_after_patch(
+        &current_peer.config,
+        body.config.unwrap_or_default(),
+    ))?;
     let description = body.description.unwrap_or_else(|| current_peer.description.clone());
     update(&call, network.id(), &current_peer, Peer { description, config, ..current_peer.clone() }).await
 }
@@ -140,5 +143,5 @@ pub async fn delete(call: Call, name: String, peer: String) -> Outcome {
     let removal = NetworkCommand::RemovePeer { network: network.clone(), name };
     let commit = call.propose(Command::Network(removal)).await?;
     call.publish_project_event("network-peer-deleted", event_source, &project);
-    call.await_network_changes([network], commit.version).await?.add_warning(outcome::done())
+    call.await_network_changes([network], commit.version).await?.add_warning_to(outcome::done())
 }

@@ -12,7 +12,7 @@ use basalt_model::{Command, ProjectName, ZoneName};
 use basalt_types::network::Put;
 use basalt_types::{Map, zone as wire};
 
-use super::listen::clean_config;
+use super::listen::validated_config_without_unset_keys;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
@@ -24,16 +24,16 @@ fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
         name: zone.name.to_string(),
         description: zone.description.clone(),
         config: visible_config(call, zone),
-        used_by: call.visible_urls(call.view.zone_user_urls(&zone.name)),
+        used_by: call.visible_urls(call.view.urls_of_networks_using_zone(&zone.name)),
         project: zone.project.to_string(),
     }
 }
 
 /// Returns the configuration of a zone. The secrets of DNS peers (`peers.NAME.key`) are included only for callers that
-/// may set them. That takes `Need::Cluster`, the right to change objects that belong to no project.
+/// may set them. That takes `Need::EditCluster`, the right to change objects that belong to no project.
 fn visible_config(call: &Call, zone: &Zone) -> Map {
     let mut config = zone.config.clone();
-    if !call.caller.rights.has_on_server(Need::Cluster) {
+    if !call.caller.rights.has_on_server(Need::EditCluster) {
         config.retain(|key, _| !matches!(parse_peer_key(key), Some((_, PeerField::Key))));
     }
     config
@@ -83,7 +83,11 @@ pub async fn get(call: Call, name: String) -> ObjectResult<wire::Zone> {
 pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let project = call.view.zone_project(&call.project()?);
     let name = ZoneName::new(body.name).map_err(|e| Error::invalid("name", e))?;
-    let zone = Zone { description: body.description, config: clean_config(body.config)?, ..Zone::new(name, project) };
+    let zone = Zone {
+        description: body.description,
+        config: validated_config_without_unset_keys(body.config)?,
+        ..Zone::new(name, project)
+    };
     let location = url(&zone);
     let name = zone.name.clone();
     let project = zone.project.clone();
@@ -91,19 +95,22 @@ pub async fn create(call: Call, body: wire::Zone) -> Outcome {
     let commit = call.propose(Command::Zone(command)).await?;
     call.publish_event("network-zone-created", format!("/1.0/network-zones/{name}"), Some(&project));
     // Wait for the members that serve zones. The response has a warning if some have not applied the change yet.
-    call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::created(&location))
 }
 
 pub async fn put(call: Call, name: String, body: Put) -> Outcome {
     let current_zone = find(&call, &name)?;
-    let config = clean_config(body.config.unwrap_or_default())?;
+    let config = validated_config_without_unset_keys(body.config.unwrap_or_default())?;
     let description = body.description.unwrap_or_default();
     update(&call, &current_zone, Zone { description, config, ..current_zone.clone() }).await
 }
 
 pub async fn patch(call: Call, name: String, body: Put) -> Outcome {
     let current_zone = find(&call, &name)?;
-    let config = clean_config(spec::config_after_patch(&current_zone.config, body.config.unwrap_or_default()))?;
+    let config = validated_config_without_unset_keys(spec::config_after_patch(
+        &current_zone.config,
+        body.config.unwrap_or_default(),
+    ))?;
     let description = body.description.unwrap_or_else(|| current_zone.description.clone());
     update(&call, &current_zone, Zone { description, config, ..current_zone.clone() }).await
 }
@@ -114,12 +121,12 @@ async fn update(call: &Call, current_zone: &Zone, zone: Zone) -> Outcome {
     let commit = call.propose(Command::Zone(ZoneCommand::Put { zone: Box::new(zone), expect })).await?;
     let path = format!("/1.0/network-zones/{}", current_zone.name);
     call.publish_event("network-zone-updated", path, Some(&current_zone.project));
-    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::done())
 }
 
 pub async fn delete(call: Call, name: String) -> Outcome {
     let zone = find(&call, &name)?;
     let commit = call.propose(Command::Zone(ZoneCommand::Remove(zone.name))).await?;
     call.publish_event("network-zone-deleted", format!("/1.0/network-zones/{name}"), Some(&zone.project));
-    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::done())
 }

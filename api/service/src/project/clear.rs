@@ -35,7 +35,7 @@ pub(crate) async fn delete_all_objects(call: &Call, project: &ProjectName) -> Re
     for instance in project_instances {
         // The number identifies the deletion request in the owner's reports. It is unused if the instance is gone.
         let request_number = call.latest_view().instances.get(&instance.id).map_or(0, |i| i.desired_run.request_number);
-        if let Err(error) = wait::gone(&call.tasks, instance.id, request_number).await {
+        if let Err(error) = wait::until_deleted(&call.tasks, instance.id, request_number).await {
             // If the owner is offline, it deletes the instance when it is back online. The rest of the project is
             // deleted only if the client repeats its request.
             let view = call.latest_view();

@@ -9,7 +9,10 @@ use crate::error::Error;
 /// Refuses a restricted project that has a disk quota but allows any number of snapshots or backups. Their data does
 /// not count towards `limits.disk`, so only a limit on their number bounds it. A missing limit is tolerated if
 /// `current_project`, the project before the change, lacks that limit too.
-pub(super) fn check_count_limits(project: &Project, current_project: Option<&Project>) -> Result<(), Error> {
+pub(super) fn check_snapshots_and_backups_are_limited(
+    project: &Project,
+    current_project: Option<&Project>,
+) -> Result<(), Error> {
     let already_unbounded = current_project.map(missing_count_limits).unwrap_or_default();
     let Some(resource) =
         missing_count_limits(project).into_iter().find(|resource| !already_unbounded.contains(resource))

@@ -11,7 +11,7 @@ use basalt_model::{ClusterState, Timestamp, VolumeId};
 use basalt_scheduler::backup_due::DueTimes;
 use basalt_types::protection::{Level, Verdict};
 
-use super::{downgrade_without_quorum, is_cut_off, verdict};
+use super::{downgrade_without_quorum, is_cut_off_from_quorum, verdict};
 
 /// Assesses the backups of a root volume or storage volume in the target that its `backups.target` names.
 pub(super) fn assess_volume(view: &ClusterState, id: VolumeId, due_times: &mut DueTimes) -> Verdict {
@@ -70,7 +70,7 @@ fn failed_trial_time(series: &Series) -> Option<Timestamp> {
 /// Assesses a backup target together with all the backups in it.
 pub fn assess_target(view: &ClusterState, raft_status: &RaftStatus, target: &BackupTarget) -> Verdict {
     let recorded_verdict = assess_recorded_state(view, target);
-    if is_cut_off(raft_status) { downgrade_without_quorum(recorded_verdict) } else { recorded_verdict }
+    if is_cut_off_from_quorum(raft_status) { downgrade_without_quorum(recorded_verdict) } else { recorded_verdict }
 }
 
 fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict {
@@ -92,7 +92,7 @@ fn assess_recorded_state(view: &ClusterState, target: &BackupTarget) -> Verdict 
         let reason = format!("check its storage, then delete what `basalt backup list {name}` shows as damaged");
         return verdict(Level::Bad, &format!("{damaged_count} damaged"), reason);
     }
-    if !view.failed_trials(target).is_empty() {
+    if !view.failed_trial_restores(target).is_empty() {
         let reason = format!("`basalt warning list` has the cause; then run `basalt backup verify {name} NAME`");
         return verdict(Level::Bad, "Trial restore failed", reason);
     }

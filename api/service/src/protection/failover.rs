@@ -6,7 +6,7 @@ use basalt_model::instance::Instance;
 use basalt_model::keys::instance::REPLICATION_TARGETS;
 use basalt_types::protection::{Level, Verdict};
 
-use super::{ProtectionAssessor, is_cut_off, verdict};
+use super::{ProtectionAssessor, is_cut_off_from_quorum, verdict};
 
 const COPIES_UNKNOWN_REASON: &str = "the members that keep the copies have not been asked yet";
 
@@ -45,7 +45,7 @@ pub(super) fn assess_failover(assessor: &ProtectionAssessor<'_>, instance: &Inst
     if let Some(why) = view.takeover_blocker(instance) {
         return verdict(Level::Bad, "Impossible", why);
     }
-    if is_cut_off(assessor.raft_status) {
+    if is_cut_off_from_quorum(assessor.raft_status) {
         let reason = "this member has no contact with a majority, and no member can take over without one";
         return verdict(Level::Unknown, "Unknown", reason);
     }

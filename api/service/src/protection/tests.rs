@@ -1,4 +1,4 @@
-use basalt_model::backup_target::{Contents, Run, Series, Verified};
+use basalt_model::backup_target::{BackupAttempt, CheckedContents, Series, TrialRestoreResult};
 use basalt_model::instance::Placement;
 use basalt_model::level::FEATURE_LEVEL;
 use basalt_model::member::Health;
@@ -32,9 +32,10 @@ impl Bed {
         state.instances.insert(web.id, web.clone());
         state.standby_members.insert(web.id, [NodeId(2)].into());
         let mut target = testing::backup_target("nas");
-        target.last_trial_restore = Some(Verified { ended_at: NOW, restored_name: "web".into(), failure: None });
+        target.last_trial_restore =
+            Some(TrialRestoreResult { ended_at: NOW, restored_name: "web".into(), failure: None });
         let volume = VolumeId::from(web.id);
-        let last = Some(Run { id: SnapshotId(volume.0), ended_at: NOW, failure: None });
+        let last = Some(BackupAttempt { id: SnapshotId(volume.0), ended_at: NOW, failure: None });
         state.backup_series.insert(
             (volume, target.name.clone()),
             Series { last_attempt: last, last_success_at: NOW, ..Series::new(volume) },
@@ -108,11 +109,14 @@ fn a_copy_must_exist_and_be_current() {
 #[test]
 fn a_damaged_backup_is_no_backup() {
     let mut bed = Bed::new();
-    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 1 });
+    bed.series().checked_contents =
+        Some(CheckedContents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 1 });
     assert_eq!(bed.levels()[2..], [Level::Bad; 2]);
-    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: Some(NOW), damaged_count: 1 });
+    bed.series().checked_contents =
+        Some(CheckedContents { as_of_backup_at: NOW, last_good_at: Some(NOW), damaged_count: 1 });
     assert_eq!(bed.levels()[2..], [Level::Warning, Level::Bad]);
-    bed.series().checked_contents = Some(Contents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 0 });
+    bed.series().checked_contents =
+        Some(CheckedContents { as_of_backup_at: NOW, last_good_at: None, damaged_count: 0 });
     assert_eq!(bed.assess_at(NOW).backup.summary, "Deleted");
     bed.series().last_success_at = NOW.plus_secs(1);
     assert_eq!(bed.levels()[2..], [Level::Good; 2], "a new backup supersedes the last check");
@@ -122,8 +126,11 @@ fn a_damaged_backup_is_no_backup() {
 fn a_backup_must_be_recent_and_pass_its_trial() {
     let mut bed = Bed::new();
     assert_eq!(bed.assess_at(NOW.plus_secs(2 * 86_400)).backup.summary, "Overdue");
-    bed.series().last_trial_restore =
-        Some(Verified { ended_at: NOW, restored_name: "web".into(), failure: Some("/srv/secret is gone".into()) });
+    bed.series().last_trial_restore = Some(TrialRestoreResult {
+        ended_at: NOW,
+        restored_name: "web".into(),
+        failure: Some("/srv/secret is gone".into()),
+    });
     assert_eq!(bed.levels()[2..], [Level::Bad; 2]);
     assert!(!bed.assess_at(NOW).backup.reason.contains("secret"), "tenants read it");
 }

@@ -134,7 +134,7 @@ pub fn check_profile_users(
     let mut new_state = state.clone();
     let new_profile = Profile { devices: devices.clone(), ..profile.clone() };
     new_state.profiles.insert((profile.project.clone(), profile.name.clone()), new_profile);
-    let users = state.profile_users(&profile.project, &profile.name);
+    let users = state.instances_using_profile(&profile.project, &profile.name);
     for user in users.filter(|user| user.spec.kind == Kind::Container) {
         let devices_in = |state: &ClusterState| state.parsed_devices(&user.project, &user.spec);
         if let Some(clash) = find_new_clashes(devices_in(state), devices_in(&new_state)).into_iter().next() {

@@ -6,8 +6,8 @@
 use basalt_model::device::{self, Device};
 use basalt_model::instance::{Instance, Kind, Spec};
 use basalt_model::keys::{self, instance};
-use basalt_model::limit::{Cpu, max_processors};
-use basalt_model::restriction::check_vm_directories;
+use basalt_model::limit::{Cpu, max_vcpus};
+use basalt_model::restriction::check_vms_may_mount_host_directories;
 use basalt_model::{ClusterState, Mac, ProjectName, StateView};
 use basalt_types::{Devices, Map};
 use rand::RngExt;
@@ -16,7 +16,7 @@ use rand::RngExt;
 // `standby_gaps` finds data that standby copies omit. `nat` checks proxy devices with `nat=true`, and `taken_port`
 // finds proxy devices whose port is already redirected.
 use super::{
-    changed_devices, changed_values, check_exclusive_settings, clash, fixed_address, invalid_device_error, nat,
+    changed_devices, changed_values, check_device_conflicts, clash, fixed_address, invalid_device_error, nat,
     root_disk, standby_gaps, taken_port, unenforced, vm,
 };
 use crate::error::Error;
@@ -46,7 +46,7 @@ pub fn complete(
     {
         check_engine(view, project, &spec, old_devices)?;
         // A disk from a profile is hidden if one of the instance's own disks has the same path.
-        check_exclusive_settings(
+        check_device_conflicts(
             clash::without_hidden_disks(parsed_devices.clone(), &spec.devices),
             &spec.devices,
             old_devices,
@@ -129,7 +129,7 @@ fn check_engine(
         let device = device::parse(properties).map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         device.check_engine(spec.default_engine()).map_err(|invalid_key| invalid_device_error(name, invalid_key))?;
         if spec.kind == Kind::VirtualMachine && matches!(device, Device::Mount(_)) {
-            check_vm_directories(state, project)
+            check_vms_may_mount_host_directories(state, project)
                 .map_err(|why| Error::invalid(format!("devices.{name}.{}", keys::disk::PATH), why))?;
         }
     }
@@ -145,7 +145,7 @@ fn check_processors(state: &ClusterState, changed_config: &Map) -> Result<(), Er
     let Some(largest_host_cpus) = state.members.values().map(|member| member.announced.cpus).max() else {
         return Ok(());
     };
-    let max_cpus = max_processors(largest_host_cpus);
+    let max_cpus = max_vcpus(largest_host_cpus);
     if requested_cpus <= max_cpus {
         return Ok(());
     }

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_shown_of_zfs_fuse() {
+    fn the_warning_names_the_members_with_zfs_fuse() {
         let mut state = ClusterState::default();
         for (number, version) in [(1, "zfs-fuse (started when first used)"), (2, "2.1.11-1")] {
             let mut member = member(NodeId(number), &format!("n{number}"));

@@ -27,8 +27,8 @@ pub(super) fn describe_conflict(
     }
     let proxy_ranges = listen_ranges(&proxy.listen);
     for network in state.networks.values() {
-        let forwarded_ranges = network.forwards.values().flat_map(forward_ranges);
-        for network_range in forwarded_ranges.chain(network.balancers.values().flat_map(balancer_ranges)) {
+        let forwarded_ranges = network.forwards.values().flat_map(forward_listen_ranges);
+        for network_range in forwarded_ranges.chain(network.balancers.values().flat_map(balancer_listen_ranges)) {
             if let Some(range) = proxy_ranges.iter().find(|range| displaces(network, &network_range, range)) {
                 return Some(format!("{} is taken by a network forward or load balancer", format_range(*range)));
             }
@@ -133,7 +133,7 @@ fn parse_member_proxy(properties: &Map) -> Option<Proxy> {
 }
 
 /// Returns the port ranges on which a network forward listens.
-pub fn forward_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
+pub fn forward_listen_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
     let ports = forward
         .port_mappings()
         .into_iter()
@@ -143,7 +143,7 @@ pub fn forward_ranges(forward: &Forward) -> BTreeSet<ListenRange> {
 }
 
 /// Returns the port ranges on which a load balancer listens.
-pub fn balancer_ranges(balancer: &Balancer) -> BTreeSet<ListenRange> {
+pub fn balancer_listen_ranges(balancer: &Balancer) -> BTreeSet<ListenRange> {
     let ports = balancer.port_mappings().into_iter();
     ports.map(|(transport, port, _)| (transport, balancer.listen_address, port, port)).collect()
 }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_leads_elsewhere_is_named() {
+    fn the_warning_names_a_port_that_a_nat_proxy_has_taken() {
         let mut state = ClusterState::default();
         let mut other = testing::instance("c1");
         other.spec.devices = proxy("tcp:192.0.2.1:80-90", "true");

@@ -102,7 +102,7 @@ pub fn check_profile_users(
 ) -> Result<(), Error> {
     let mut new_state = state.clone();
     new_state.profiles.insert((new_profile.project.clone(), new_profile.name.clone()), new_profile.clone());
-    for instance in state.profile_users(&new_profile.project, &new_profile.name) {
+    for instance in state.instances_using_profile(&new_profile.project, &new_profile.name) {
         let old_limits = find_unenforced_limits(state, &instance.project, &instance.spec);
         let new_limits = find_unenforced_limits(&new_state, &instance.project, &instance.spec);
         if let Some(limit) = first_new_limit(&old_limits, new_limits) {

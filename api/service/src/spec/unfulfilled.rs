@@ -46,7 +46,7 @@ pub fn check_profile_users(
 ) -> Result<(), Error> {
     let mut new_state = state.clone();
     new_state.profiles.insert((current_profile.project.clone(), current_profile.name.clone()), new_profile.clone());
-    for instance in state.profile_users(&current_profile.project, &current_profile.name) {
+    for instance in state.instances_using_profile(&current_profile.project, &current_profile.name) {
         let new_faults = faults(&new_state, &instance.project, &instance.spec);
         if !new_faults.is_empty() {
             refuse_new_fault(&faults(state, &instance.project, &instance.spec), new_faults)?;
@@ -108,7 +108,7 @@ fn faults(state: &ClusterState, project: &ProjectName, spec: &Spec) -> Vec<Fault
     for (name, expanded_device) in state.expanded_devices(project, spec) {
         let filter_fault =
             spec.devices.get(&name).and_then(|local_device| imposed_filter(local_device, &expanded_device));
-        let fault = filter_fault.or_else(|| unused_propagation(&expanded_device));
+        let fault = filter_fault.or_else(|| unsafe_propagation(&expanded_device));
         faults.extend(fault.map(|(key, why)| (format!("devices.{name}.{key}"), why)));
     }
     faults
@@ -147,7 +147,7 @@ fn filters_turned_off(properties: &Map) -> Vec<&'static str> {
 
 /// Finds mount propagation on a disk with restrictive mount options: later mounts of the host would appear without
 /// those restrictions. Returns the key and the error message.
-fn unused_propagation(properties: &Map) -> Option<(&'static str, String)> {
+fn unsafe_propagation(properties: &Map) -> Option<(&'static str, String)> {
     if !matches!(PROPAGATION.text(properties)?, "slave" | "rslave" | "shared" | "rshared") {
         return None;
     }

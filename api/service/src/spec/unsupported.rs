@@ -97,7 +97,7 @@ mod tests {
     use crate::spec::{validate_config, validate_devices};
 
     #[test]
-    fn what_is_not_supported_is_called_so() {
+    fn errors_say_that_a_feature_is_not_supported() {
         let state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
         for key in [
             "security.syscalls.intercept.mknod",

@@ -38,7 +38,7 @@ pub fn check_profile_users(
     current_profile: &Profile,
     new_profile: &Profile,
 ) -> Result<(), Error> {
-    let users = state.profile_users(&current_profile.project, &current_profile.name);
+    let users = state.instances_using_profile(&current_profile.project, &current_profile.name);
     let vms: Vec<&Instance> = users.filter(|user| user.spec.kind == Kind::VirtualMachine).collect();
     if vms.is_empty() {
         return Ok(());
@@ -53,7 +53,7 @@ pub fn check_profile_users(
         refuse_new_fault(&faults(state, &user.project, &user.spec), faults(&new_state, &user.project, &user.spec))
             .and_then(|()| saved_memory::check_profile_user(state, &new_state, user))
             // Refuse to remove a disk or an interface from a running microVM, which cannot detach them until it stops.
-            .and_then(|()| held_device::check_profile_user(state, &new_state, user).map_err(Error::from))
+            .and_then(|()| held_device::check_profile_change(state, &new_state, user).map_err(Error::from))
             .map_err(add_instance_name)
     })
 }

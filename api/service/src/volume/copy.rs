@@ -56,7 +56,7 @@ pub(crate) async fn post(call: Call, pool: &Pool, body: Post) -> Outcome {
     let command = VolumeCommand::Create { volume: Box::new(volume), snapshots };
     call.propose(Command::Volume(command)).await?;
     let operation = call.continue_in_operation(copy_operation_spec(&call), |call, handle| async move {
-        wait::volume::created_or_abandon(&call.tasks, id, &handle).await?;
+        wait::volume::created_or_delete(&call.tasks, id, &handle).await?;
         call.publish_event("storage-volume-created", url, Some(&project));
         Ok(Map::new())
     });
@@ -91,7 +91,7 @@ fn find_source(call: &Call, pool: &Pool, request_source: &Source) -> Result<(Cus
     match snapshot_name {
         None => Ok((volume.clone(), None)),
         Some(snapshot_name) => {
-            let source_snapshot = snapshot::find_of_custom(&call.view, volume, snapshot_name)?;
+            let source_snapshot = snapshot::find_in_custom_volume(&call.view, volume, snapshot_name)?;
             Ok((CustomVolume { config: source_snapshot.spec.config, ..volume.clone() }, Some(source_snapshot.id)))
         }
     }

@@ -68,7 +68,7 @@ async fn create_empty(call: Call, pool: &Pool, body: Post) -> Outcome {
     call.propose(Command::Volume(command)).await?;
     let tasks = call.tasks.clone();
     // Wait even if the client disconnects, so that a volume that cannot be created is still removed from the state.
-    run_to_completion(&call, async move { wait::volume::created_or_abandon(&tasks, id, None).await }).await?;
+    run_to_completion(&call, async move { wait::volume::created_or_delete(&tasks, id, None).await }).await?;
     call.publish_event("storage-volume-created", url, Some(&project));
     outcome::with_warnings(outcome::done(), fuse_warning)
 }

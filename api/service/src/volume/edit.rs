@@ -171,7 +171,7 @@ async fn check_reservation(call: &Call, current_volume: &CustomVolume, new_volum
 /// Gives a volume the content of one of its snapshots. The response follows once that is done. All snapshots stay.
 async fn restore(call: &Call, volume: &CustomVolume, name: &str) -> Outcome {
     let snapshot_name = name.strip_prefix(&format!("{}/", volume.name)).unwrap_or(name);
-    let restored_snapshot = snapshot::find_of_custom(&call.view, volume, snapshot_name)?;
+    let restored_snapshot = snapshot::find_in_custom_volume(&call.view, volume, snapshot_name)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
     let command = VolumeCommand::BeginJob {
         id: volume.id,
@@ -199,7 +199,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
     }
     let volume = find::custom_volume(&call, &params)?;
     fail_if_some(wait::owner_offline_error(&call.view, volume.id))?;
-    check_released(&call, &volume).await?;
+    check_not_open_in_vm(&call, &volume).await?;
     // If another server has just received a copy of the volume that lacks some content, such as hard links, the first
     // attempt to delete the original is refused.
     incomplete_copies::check_deletion(&call, volume.id).await?;
@@ -214,7 +214,7 @@ pub async fn delete(call: Call, params: VolumeParams) -> Outcome {
 
 /// Refuses to delete a detached volume that a running VM still writes to. Only the volume's owner can detect this, so
 /// the request is forwarded to it. Attached volumes need no check here: the state machine refuses to delete them.
-async fn check_released(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
+async fn check_not_open_in_vm(call: &Call, volume: &CustomVolume) -> Result<(), Error> {
     let has_vms =
         call.view.undeleted_instances_on(volume.owner).any(|guest| guest.spec.kind == instance::Kind::VirtualMachine);
     if !has_vms || call.view.instances_using(volume).next().is_some() {
@@ -238,7 +238,7 @@ fn add_users_to_error(call: &Call, id: VolumeId, error: Error) -> Error {
 }
 
 /// Waits until the deleted volumes of a pool are gone, except on offline members. Until then, the pool is in use.
-pub(crate) async fn wait_for_removals(call: &Call, pool: &PoolName) {
+pub(crate) async fn wait_for_volume_removals(call: &Call, pool: &PoolName) {
     let view = call.latest_view();
     let deleted_volumes =
         view.volumes.values().filter(|volume| volume.pool == *pool && volume.stage == Stage::Deleting);

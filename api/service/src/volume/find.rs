@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_on_its_way_is_where_it_was() {
+    fn a_moving_volume_is_found_at_its_source() {
         let source = testing::volume("default", "data");
         let copy =
             CopyOf { source: source.id, source_snapshot: None, snapshot_id_pairs: Vec::new(), replaces_source: true };

@@ -14,14 +14,14 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The project may not use the member in `target=`, or no member that it may use is online.
-pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
+pub fn choose_remote_owner(call: &Call) -> Result<Option<NodeId>, Error> {
     if call.caller.is_from_member {
         // The member that forwarded the request has already chosen the local member.
         return Ok(None);
     }
     let target = call.remote_target_member()?;
     if call.target().is_some() {
-        check_permitted(call, target.unwrap_or_else(|| call.local_member_id()))?;
+        check_may_choose_member(call, target.unwrap_or_else(|| call.local_member_id()))?;
         return Ok(target);
     }
     if may_use_member(call, call.local_member_id()) {
@@ -35,7 +35,7 @@ pub fn choose_remote(call: &Call) -> Result<Option<NodeId>, Error> {
 }
 
 /// Checks that the caller may choose `owner` as the owner of a volume. A caller with full access may choose any member.
-pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
+pub(crate) fn check_may_choose_member(call: &Call, owner: NodeId) -> Result<(), Error> {
     if call.caller.has_full_access() {
         return Ok(());
     }
@@ -49,7 +49,10 @@ pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
     // instance that the scheduler has placed.
     let has_instance = view.undeleted_instances_on(owner).any(|instance| instance.project == project);
     if !has_instance
-        && view.projects.get(&project).is_some_and(|project_record| restriction::blocks(project_record, key))
+        && view
+            .projects
+            .get(&project)
+            .is_some_and(|project_record| restriction::is_blocked_by_restriction(project_record, key))
     {
         let why = "the project may not choose this member: omit the target, or name the member of one of its instances";
         return Err(Error::restricted(key.name(), why));
@@ -59,5 +62,5 @@ pub(crate) fn check_permitted(call: &Call, owner: NodeId) -> Result<(), Error> {
 
 /// Whether the project of the request may use a member.
 fn may_use_member(call: &Call, node: NodeId) -> bool {
-    call.project().ok().is_none_or(|project| call.view.may_be_on(&project, node))
+    call.project().ok().is_none_or(|project| call.view.project_may_use_member(&project, node))
 }

@@ -76,7 +76,7 @@ fn destination_member(call: &Call, body: &Change) -> Result<Option<NodeId>, Erro
         return Ok(None);
     }
     let owner = call.remote_target_member()?.unwrap_or_else(|| call.local_member_id());
-    owner::check_permitted(call, owner)?;
+    owner::check_may_choose_member(call, owner)?;
     if call.view.is_online(owner) {
         Ok(Some(owner))
     } else {
@@ -114,7 +114,7 @@ async fn relocate(call: Call, volume: CustomVolume, moved_volume: CustomVolume) 
     let spec = operation_spec(&call, "Moving storage volume", Volume::custom(&call.view, &moved_volume));
     call.propose(Command::Volume(VolumeCommand::Create { volume: Box::new(moved_volume), snapshots })).await?;
     call.continue_in_operation(spec, |call, handle| async move {
-        wait::volume::created_or_abandon(&call.tasks, id, &handle).await?;
+        wait::volume::created_or_delete(&call.tasks, id, &handle).await?;
         call.publish_event("storage-volume-renamed", url, Some(&project));
         Ok(Map::new())
     })

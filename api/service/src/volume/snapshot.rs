@@ -28,7 +28,7 @@ pub fn to_wire(volume: &CustomVolume, snapshot: &Snapshot<VolumeSpec>) -> wire::
 }
 
 /// Converts a snapshot of an instance into the API's form of a snapshot of its root volume.
-pub fn root_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
+pub fn root_snapshot_to_wire(snapshot: &Snapshot) -> wire::Snapshot {
     wire::Snapshot {
         name: snapshot.name.to_string(),
         created_at: clock::to_rfc3339(snapshot.created_at),
@@ -43,10 +43,10 @@ pub async fn get(call: Call, params: VolumeParams, name: String) -> ObjectResult
         let parsed_name = SnapshotName::new(name.as_str()).ok();
         let record = parsed_name.and_then(|name| call.view.snapshot_named(instance.id, &name));
         let record = record.ok_or_else(|| Error::NotFound(format!("Snapshot {name:?}")))?;
-        return outcome::without_etag(root_to_wire(record));
+        return outcome::without_etag(root_snapshot_to_wire(record));
     }
     let volume = find::custom_volume(&call, &params)?;
-    let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
+    let record = snapshot::find_in_custom_volume(&call.view, &volume, &name)?;
     outcome::with_etag(to_wire(&volume, &record), &compute_etag(&record))
 }
 
@@ -78,7 +78,7 @@ pub async fn put(call: Call, params: VolumeParams, name: String, body: wire::Sna
 
 pub async fn patch(call: Call, params: VolumeParams, name: String, body: wire::SnapshotPut) -> Outcome {
     let volume = find::custom_volume(&call, &params)?;
-    let record = snapshot::find_of_custom(&call.view, &volume, &name)?;
+    let record = snapshot::find_in_custom_volume(&call.view, &volume, &name)?;
     call.check_etag(|| compute_etag(&record))?;
     let expires_at = body.expires_at.map(|text| clock::parse(&text).map_err(|e| Error::invalid("expires_at", e)));
     let update = VolumeCommand::UpdateSnapshot {

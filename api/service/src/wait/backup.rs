@@ -44,7 +44,7 @@ pub async fn created_or_delete(tasks: &TaskContext, volume: VolumeId, id: Snapsh
 ///
 /// # Errors
 /// The owner is offline.
-pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
+pub async fn until_deleted(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| {
         if view.backups.contains_key(&(volume, id)) { owner_offline_error(view, volume).map(Err) } else { Some(Ok(())) }
     })
@@ -56,7 +56,7 @@ pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Resu
 ///
 /// # Errors
 /// The content could not be delivered, or the instance could not be created from that content.
-pub async fn unpacked_or_delete(
+pub async fn imported_or_delete(
     tasks: &TaskContext,
     id: InstanceId,
     delivery: impl Future<Output = Result<(), PortError>>,

@@ -11,7 +11,7 @@ use crate::error::Error;
 ///
 /// # Errors
 /// The backup could not be created, or the owner is offline.
-pub async fn saved(
+pub async fn until_backup_stored(
     tasks: &TaskContext,
     volume: VolumeId,
     backup_target: &BackupTargetName,

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_what_was_reported_is_nothing_new() {
+    fn a_subset_of_the_old_problems_counts_as_reported_before() {
         let epoch = Epoch(1);
         let generation = Generation(1);
         let phase = Phase::Running;
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_reported_when_it_changes() {
+    fn a_deferred_key_is_reported_only_when_it_is_changed() {
         let [cpu, memory] = ["cpu", "memory"].map(|limit| format!("could not apply limits.{limit}: at its next start"));
         let mut before = testing::instance("v1");
         let epoch = Epoch(1);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_about_the_change_alone() {
+    fn old_problems_are_omitted_if_the_change_has_its_own() {
         let epoch = Epoch(1);
         let generation = Generation(1);
         let phase = Phase::Running;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use basalt_model::instance::{Instance, Intent};
-use basalt_model::warning::{Cause, Kind, Status};
+use basalt_model::warning::{Kind, Status, WarningKey};
 use basalt_model::{Epoch, InstanceId, NodeId, StateView};
 
 use super::until;
@@ -29,7 +29,7 @@ pub struct FailoverResult {
 ///
 /// # Errors
 /// There is no quorum.
-pub async fn taken_over(
+pub async fn until_taken_over(
     tasks: &TaskContext,
     fenced_member: NodeId,
     lost_instances: &[(InstanceId, Epoch)],
@@ -99,8 +99,8 @@ fn failover_result(
 fn reported_refusal(view: &StateView, instance: &Instance) -> Option<String> {
     let project = Some(instance.project.clone());
     let entity = format!("/1.0/instances/{}", instance.name);
-    // The leader records its refusal as a warning. A warning's `Cause` is its kind and the object that it is about.
-    let cause = Cause { kind: Kind::Failover, project, entity, node: None };
+    // The leader records its refusal as a warning. A warning's `WarningKey` is its kind and the object that it is about.
+    let cause = WarningKey { kind: Kind::Failover, project, entity, node: None };
     let warning = view.warnings.values().find(|warning| warning.cause == cause && warning.status != Status::Resolved);
     warning.map(|warning| warning.message.clone())
 }

@@ -4,7 +4,7 @@ use basalt_model::VolumeId;
 use basalt_model::volume::Stage;
 use basalt_port::PortError;
 
-use super::{deferred_request_error, until};
+use super::{deferred_until_owner_online_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
@@ -19,7 +19,7 @@ pub async fn ended(tasks: &TaskContext, id: VolumeId, job_number: u64) -> Result
         };
         if volume.job().is_some_and(|job| job.number == job_number) {
             // The job has not ended yet. Keep waiting (`None`), unless the volume's owner is offline.
-            return deferred_request_error(view, id).map(Err);
+            return deferred_until_owner_online_error(view, id).map(Err);
         }
         // Only a root volume is certain to be unchanged after a failure. A custom block volume is resized after its
         // restore, and the job may have failed in that step.

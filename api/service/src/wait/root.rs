@@ -87,7 +87,9 @@ pub async fn moved(
 /// Returns the error for a move that was aborted, which has left the instance on `member`.
 fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Error {
     let why = match &instance.pending.move_failure {
-        Some(why) if why.has_cause(Cause::TargetRestarted) => Error::Refused("the agent of the target member was restarted".into()),
+        Some(why) if why.has_cause(Cause::TargetRestarted) => {
+            Error::Refused("the agent of the target member was restarted".into())
+        }
         Some(why) => Error::from(why),
         None => Error::Refused("the move was aborted".into()),
     };
@@ -96,7 +98,7 @@ fn aborted_move_error(instance: &Instance, member: &str, is_online: bool) -> Err
     } else {
         format!("It stays on {member}, which is offline. {}", describe_offline_state(instance))
     };
-    why.to_refusal(format!("Failed moving instance: {why}. {location_text}"))
+    why.for_whole_request(format!("Failed moving instance: {why}. {location_text}"))
 }
 
 /// Returns the state of the guest that its owner has last reported.

@@ -3,7 +3,7 @@
 use basalt_model::snapshot::Stage;
 use basalt_model::{SnapshotId, VolumeId};
 
-use super::{deferred_request_error, owner_offline_error, until};
+use super::{deferred_until_owner_online_error, owner_offline_error, until};
 use crate::context::TaskContext;
 use crate::error::Error;
 
@@ -40,7 +40,7 @@ pub async fn taken_or_delete(tasks: &TaskContext, volume: VolumeId, id: Snapshot
 /// The owner is offline.
 pub async fn gone(tasks: &TaskContext, volume: VolumeId, id: SnapshotId) -> Result<(), Error> {
     until(tasks, |view| match view.snapshot((volume, id)) {
-        Some(_) => deferred_request_error(view, volume).map(Err),
+        Some(_) => deferred_until_owner_online_error(view, volume).map(Err),
         None => Some(Ok(())),
     })
     .await

@@ -5,7 +5,7 @@ use basalt_model::volume::{CustomVolume, Report, Stage};
 use basalt_model::{Command, VolumeId};
 use basalt_port::PortError;
 
-use super::{deferred_request_error, owner_offline_error, until, with_transfer_progress};
+use super::{deferred_until_owner_online_error, owner_offline_error, until, with_transfer_progress};
 use crate::context::TaskContext;
 use crate::error::Error;
 use crate::operation::OperationHandle;
@@ -22,7 +22,7 @@ fn deleted_error() -> Error {
 ///
 /// # Errors
 /// The volume could not be created, or its owner is offline.
-pub async fn created_or_abandon<'a>(
+pub async fn created_or_delete<'a>(
     tasks: &TaskContext,
     id: VolumeId,
     handle: impl Into<Option<&'a OperationHandle>>,
@@ -73,7 +73,7 @@ pub async fn delivered_or_abandon(
     {
         return Err(error.into());
     }
-    created_or_abandon(tasks, id, handle).await
+    created_or_delete(tasks, id, handle).await
 }
 
 /// Abandons a volume that is not ready yet and deletes its remains, which frees its name at once. A volume that has
@@ -108,7 +108,7 @@ async fn propose_cleanup(tasks: &TaskContext, id: VolumeId, command: VolumeComma
 pub async fn gone(tasks: &TaskContext, id: VolumeId) -> Result<(), Error> {
     until(tasks, |view| match view.volumes.get(&id) {
         None => Some(Ok(())),
-        Some(volume) => deferred_request_error(view, volume.id).map(Err),
+        Some(volume) => deferred_until_owner_online_error(view, volume.id).map(Err),
     })
     .await
 }

@@ -10,15 +10,15 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    let trusted_callers = Access::Projects;
+    let trusted_callers = Access::Trusted;
     let no_right = Need::Nothing;
-    // `Need::Tenancy` is the right to manage restricted projects and the identities within them. With it,
-    // `Access::Admin` also admits callers that have this right in only some projects.
+    // `Need::ManageTenants` is the right to manage restricted projects and the identities within them. With it,
+    // `Access::Unrestricted` also admits callers that have this right in only some projects.
     vec![
         Route::post(
             "/1.0/auth/identities/local",
-            Access::Admin,
-            Need::Tenancy,
+            Access::Unrestricted,
+            Need::ManageTenants,
             local::create,
             "Creates a local user, and returns its invitation.",
         )
@@ -26,8 +26,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns::<wire::Link>(),
         Route::post(
             "/1.0/auth/identities/local/{name}/reset",
-            Access::Admin,
-            Need::Tenancy,
+            Access::Unrestricted,
+            Need::ManageTenants,
             local::reset,
             "Removes the password of a local user, and returns a link for choosing a new one.",
         )

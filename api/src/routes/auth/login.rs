@@ -21,7 +21,7 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/1.0/auth/logins";
     const OBJECT_PATH: &str = "/1.0/auth/logins/{id}";
-    let trusted_callers = Access::Projects;
+    let trusted_callers = Access::Trusted;
     let no_right = Need::Nothing;
     vec![
         Route::post(

@@ -1,6 +1,6 @@
 //! Routes of cluster groups, which are named sets of members.
 //!
-//! `Access::Admin` refuses restricted clients. The commands that edit a group carry no generation that would reveal a
+//! `Access::Unrestricted` refuses restricted clients. The commands that edit a group carry no generation that would reveal a
 //! concurrent change, so `serialized_on_leader` runs these requests on the leader, one at a time, under the named lock.
 
 use basalt_service::cluster::group::{create, delete, get, list, patch, put, rename};
@@ -11,26 +11,32 @@ use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/cluster/groups", Access::Admin, Need::Inspect, list, "Groups of members.")
+        Route::get("/1.0/cluster/groups", Access::Unrestricted, Need::ViewCluster, list, "Groups of members.")
             .lists::<wire::Group>(),
-        Route::post("/1.0/cluster/groups", Access::Admin, Need::Cluster, create, "Creates a group.")
+        Route::post("/1.0/cluster/groups", Access::Unrestricted, Need::EditCluster, create, "Creates a group.")
             .takes_json::<wire::Group>()
             .creates_object(),
-        Route::get("/1.0/cluster/groups/{name}", Access::Admin, Need::Inspect, get, "A group.")
+        Route::get("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::ViewCluster, get, "A group.")
             .returns_editable::<wire::Group>(),
-        Route::put("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, put, "Replaces a group.")
+        Route::put("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces a group.")
             .serialized_on_leader("groups")
             .takes_json::<wire::GroupPut>()
             .edits_object(),
-        Route::patch("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, patch, "Changes a group.")
+        Route::patch("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, patch, "Changes a group.")
             .serialized_on_leader("groups")
             .takes_json::<wire::GroupPut>()
             .edits_object(),
-        Route::post("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, rename, "Renames a group.")
+        Route::post("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, rename, "Renames a group.")
             .takes_json::<Rename>()
             // A rename responds like a creation: with status 201 and the new URL.
             .creates_object(),
-        Route::delete("/1.0/cluster/groups/{name}", Access::Admin, Need::Cluster, delete, "Removes a group.")
-            .returns_nothing(),
+        Route::delete(
+            "/1.0/cluster/groups/{name}",
+            Access::Unrestricted,
+            Need::EditCluster,
+            delete,
+            "Removes a group.",
+        )
+        .returns_nothing(),
     ]
 }

@@ -10,51 +10,64 @@ use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
-    // `Need::Inspect` is the right to read, and `Need::Cluster` the right to change, objects that belong to no project.
-    // `Access::Admin` means that the caller must have the route's right on the whole cluster, and not only in some
-    // projects. It does not require an administrator: a read-only caller may use the routes with `Need::Inspect`.
+    // `Need::ViewCluster` is the right to read, and `Need::EditCluster` the right to change, objects that belong to no project.
+    // `Access::Unrestricted` means that the caller must have the route's right on the whole cluster, and not only in some
+    // projects. It does not require an administrator: a read-only caller may use the routes with `Need::ViewCluster`.
     // `serialized_on_leader` runs the requests on the leader, one at a time.
     vec![
-        Route::get("/1.0/cluster/members", Access::Admin, Need::Inspect, list, "Members.")
+        Route::get("/1.0/cluster/members", Access::Unrestricted, Need::ViewCluster, list, "Members.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Member>(),
         Route::post(
             "/1.0/cluster/members",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             create_join_token,
             "Creates a join token for a host.",
         )
         .takes_json::<wire::MemberName>()
         .starts_operation(),
-        Route::get(OBJECT_PATH, Access::Admin, Need::Inspect, get, "A member.").returns_editable::<wire::Member>(),
-        Route::put(OBJECT_PATH, Access::Admin, Need::Cluster, put, "Replaces the editable fields of a member.")
+        Route::get(OBJECT_PATH, Access::Unrestricted, Need::ViewCluster, get, "A member.")
+            .returns_editable::<wire::Member>(),
+        Route::put(
+            OBJECT_PATH,
+            Access::Unrestricted,
+            Need::EditCluster,
+            put,
+            "Replaces the editable fields of a member.",
+        )
+        .serialized_on_leader(MEMBERS_LOCK)
+        .takes_json::<wire::MemberPut>()
+        .edits_object(),
+        Route::patch(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, patch, "Changes a member.")
             .serialized_on_leader(MEMBERS_LOCK)
             .takes_json::<wire::MemberPut>()
             .edits_object(),
-        Route::patch(OBJECT_PATH, Access::Admin, Need::Cluster, patch, "Changes a member.")
-            .serialized_on_leader(MEMBERS_LOCK)
-            .takes_json::<wire::MemberPut>()
-            .edits_object(),
-        Route::post(OBJECT_PATH, Access::Admin, Need::Cluster, rename, "Renames a member.")
+        Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a member.")
             .takes_json::<wire::MemberName>()
             // A rename responds like a creation: 201, with the new URL in `Location`.
             .creates_object(),
-        Route::delete(OBJECT_PATH, Access::Admin, Need::Cluster, delete, "Removes a member from the cluster.")
-            .with_parameters(&[Parameter::Force])
-            .returns_nothing(),
+        Route::delete(
+            OBJECT_PATH,
+            Access::Unrestricted,
+            Need::EditCluster,
+            delete,
+            "Removes a member from the cluster.",
+        )
+        .with_parameters(&[Parameter::Force])
+        .returns_nothing(),
         Route::get(
             "/1.0/cluster/members/{name}/state",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             get_state,
             "Load and free space of a member.",
         )
         .returns::<wire::MemberState>(),
         Route::post(
             "/1.0/cluster/members/{name}/state",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             set_state,
             "Evacuates, restores or fences a member.",
         )
@@ -62,8 +75,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .starts_operation(),
         Route::post(
             "/1.0/cluster/members/{name}/plan",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             plan_state_change,
             "Previews evacuating, restoring or fencing a member.",
         )

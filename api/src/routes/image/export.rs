@@ -25,7 +25,7 @@ use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/images/{fingerprint}/export", Access::Public, Need::Guest, get, "The files of an image.")
+        Route::get("/1.0/images/{fingerprint}/export", Access::Public, Need::GuestData, get, "The files of an image.")
             .returns_raw(OCTET_STREAM)
             .returns_raw("multipart/form-data"),
     ]

@@ -37,7 +37,7 @@ pub(crate) fn routes() -> Vec<Route> {
         // are admitted, because such a project may cache downloads among the images of the default project.
         Route::post(
             "/1.0/images",
-            Access::ProjectsOrSecret,
+            Access::TrustedOrSecret,
             Need::Edit,
             post,
             "Adds an image from the files in the body, or from another server, a URL or an instance.",

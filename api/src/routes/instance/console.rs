@@ -1,6 +1,6 @@
 //! Instance consoles: the text console with its log, and the screen of VMs. Sessions run on the instance's owner.
 //!
-//! `Access::Projects` opens a route to all trusted clients, including restricted ones, within their projects.
+//! `Access::Trusted` opens a route to all trusted clients, including restricted ones, within their projects.
 
 use std::path::PathBuf;
 
@@ -26,17 +26,17 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/{name}/console",
-            Access::Projects,
+            Access::Trusted,
             Need::Console,
             get,
             "Log of the text console; with `type=vga`, a screenshot of a virtual machine.",
         )
-        .with_parameters(&[Parameter::Console])
+        .with_parameters(&[Parameter::ConsoleType])
         .returns_raw(OCTET_STREAM)
         .returns_raw(PNG),
         Route::post(
             "/{name}/console",
-            Access::Projects,
+            Access::Trusted,
             Need::Console,
             post,
             "Attaches to a console. For `vga` (SPICE) and `vnc` (RFB), each viewer connection needs a websocket \
@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .works_without_quorum()
         .takes_json::<Console>()
         .starts_operation(),
-        Route::delete("/{name}/console", Access::Projects, Need::Console, clear_log, "Clears the console log.")
+        Route::delete("/{name}/console", Access::Trusted, Need::Console, clear_log, "Clears the console log.")
             .works_without_quorum()
             .returns_nothing(),
     ]
@@ -70,14 +70,14 @@ async fn post(mut call: HttpCall, name: String) -> Reply {
     require_running(&mut call, &name, &instance).await?;
     let operation = match kind {
         Kind::Text => {
-            let session_ended = call.api.consoles.claim(instance.id, kind, body.force)?;
+            let session_ended = call.api.consoles.reserve_for_session(instance.id, kind, body.force)?;
             start_text_session(&call, &instance, terminal_size(body.width, body.height), session_ended)
         }
         Kind::Screen(protocol) => {
             // Get the socket first, so that a request for an unavailable screen does not disconnect the current
             // session.
             let socket = call.ports.guests.screen(instance.id, protocol).await?;
-            let session_ended = call.api.consoles.claim(instance.id, kind, body.force)?;
+            let session_ended = call.api.consoles.reserve_for_session(instance.id, kind, body.force)?;
             start_screen_session(&call, &instance, socket, session_ended)
         }
     };

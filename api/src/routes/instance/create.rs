@@ -14,13 +14,13 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post(
             "",
             // Any trusted client may call the route, including one that is restricted to some projects.
-            Access::Projects,
+            Access::Trusted,
             Need::Edit,
             post,
             "Creates an instance, or imports one from a backup file or another server.",
         )
         // The query parameter `target` selects the member for the new instance.
-        .with_target()
+        .with_target_member_parameter()
         // These query parameters apply to imports:
         // - `files`: the layout of a body that holds the backup files of the instance and of its volumes.
         // - `move`: the original will be deleted, so the import is refused if it would leave anything out.

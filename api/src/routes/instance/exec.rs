@@ -1,6 +1,6 @@
 //! Runs programs in guests (`exec`). The operations run on the instance's owner.
 //!
-//! `Access::Projects` admits all trusted clients, including restricted ones. An operation's metadata key `return` holds
+//! `Access::Trusted` admits all trusted clients, including restricted ones. An operation's metadata key `return` holds
 //! the program's exit code, or -1 if the operation has failed.
 
 use basalt_model::instance::Instance;
@@ -21,7 +21,7 @@ use crate::stream::exec::{self, Sockets};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::post("/{name}/exec", Access::Projects, Need::Guest, exec, "Runs a program in the guest.")
+        Route::post("/{name}/exec", Access::Trusted, Need::GuestData, exec, "Runs a program in the guest.")
             .works_without_quorum()
             .takes_json::<Exec>()
             .starts_operation(),

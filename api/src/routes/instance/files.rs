@@ -5,42 +5,48 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
-/// Returns the routes. `Need::Guest` is the right to access the data of guests. `works_without_quorum` marks routes that
-/// change nothing in the cluster's state. `Access::Projects` admits all trusted clients, including those whose rights
+/// Returns the routes. `Need::GuestData` is the right to access the data of guests. `works_without_quorum` marks routes that
+/// change nothing in the cluster's state. `Access::Trusted` admits all trusted clients, including those whose rights
 /// are limited to projects. The query parameter `Details` adds attributes to a directory listing, and `Follow` follows
 /// a symbolic link.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/{name}/files",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             get,
             "A file, the target of a link, or the names in a directory.",
         )
         .with_parameters(&[Parameter::Path, Parameter::Details, Parameter::Follow])
         .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
-        Route::post("/{name}/files", Access::Projects, Need::Guest, post, "Writes a file, a link or a directory.")
+        Route::post("/{name}/files", Access::Trusted, Need::GuestData, post, "Writes a file, a link or a directory.")
             .works_without_quorum()
             .with_parameters(&[Parameter::Path])
             .takes_raw(OCTET_STREAM)
             .returns_nothing(),
-        Route::delete("/{name}/files", Access::Projects, Need::Guest, delete, "Removes a file or an empty directory.")
-            .works_without_quorum()
-            .with_parameters(&[Parameter::Path])
-            .returns_nothing(),
+        Route::delete(
+            "/{name}/files",
+            Access::Trusted,
+            Need::GuestData,
+            delete,
+            "Removes a file or an empty directory.",
+        )
+        .works_without_quorum()
+        .with_parameters(&[Parameter::Path])
+        .returns_nothing(),
         Route::get(
             "/{name}/snapshots/{snapshot}/files",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             get_in_snapshot,
             "A file, link or directory in a snapshot.",
         )
         .with_parameters(&[Parameter::Path, Parameter::Details, Parameter::Follow])
         .returns_raw(OCTET_STREAM)
         .lists::<files::Entry>(),
-        Route::get("/{name}/sftp", Access::Projects, Need::Guest, sftp, "The guest's files by SFTP.")
+        Route::get("/{name}/sftp", Access::Trusted, Need::GuestData, sftp, "The guest's files by SFTP.")
             .upgrades_to_protocol("SFTP"),
     ]
 }

@@ -3,7 +3,7 @@
 
 mod volumes;
 
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_service::instance::import::{ImportOptions, Purpose, Upload, owner, restore};
 use basalt_service::instance::new_instance;
 use basalt_service::outcome::Outcome;
@@ -19,7 +19,7 @@ use crate::routes::backup::several;
 pub(super) async fn post(call: HttpCall) -> Outcome {
     let project = call.project()?;
     // The member or cluster group in the query parameter `target`.
-    let target = new_instance::allowed_target(&call, &project)?;
+    let target = new_instance::allowed_placement_target(&call, &project)?;
     // If the body has several backup files, the query parameter `files` gives their lengths.
     let file_lengths = call.query("files").map(several::parse_lengths).transpose()?;
     // Whether to skip the backups of storage volumes that are enclosed in the instance's backup file.
@@ -30,10 +30,12 @@ pub(super) async fn post(call: HttpCall) -> Outcome {
     let changes = changes.map_err(|why| Error::invalid("move", why))?;
     // If the user has not chosen a member or group, use the member that has the instance's existing storage volumes.
     let volume_member = match target {
-        Target::Any => volumes::member_with_volumes(&call, &project, file_lengths.is_some(), without_volumes).await?,
-        Target::Member(_) | Target::Group(_) => None,
+        PlacementTarget::Any => {
+            volumes::member_with_volumes(&call, &project, file_lengths.is_some(), without_volumes).await?
+        }
+        PlacementTarget::Member(_) | PlacementTarget::Group(_) => None,
     };
-    let owner = owner::choose(&call, &project, &volume_member.map_or_else(|| target.clone(), Target::Member))?;
+    let owner = owner::choose(&call, &project, &volume_member.map_or_else(|| target.clone(), PlacementTarget::Member))?;
     call.forward_unless_local(owner)?;
     let options = {
         // Clients prefix these headers with `X-LXD-` or `X-Incus-`.

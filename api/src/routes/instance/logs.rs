@@ -9,26 +9,26 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    // `Access::Projects` admits all trusted clients, including those that are restricted to certain projects.
-    // `Need::Guest` is the right to access the data of guests.
+    // `Access::Trusted` admits all trusted clients, including those that are restricted to certain projects.
+    // `Need::GuestData` is the right to access the data of guests.
     vec![
-        Route::get("/{name}/logs", Access::Projects, Need::Guest, list, "Logs of an instance.")
+        Route::get("/{name}/logs", Access::Trusted, Need::GuestData, list, "Logs of an instance.")
             .returns::<Vec<String>>(),
-        Route::get("/{name}/logs/{file}", Access::Projects, Need::Guest, get, "A log.").returns_raw(OCTET_STREAM),
+        Route::get("/{name}/logs/{file}", Access::Trusted, Need::GuestData, get, "A log.").returns_raw(OCTET_STREAM),
         Route::get(
             "/{name}/logs/exec-output",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             list_recordings,
             "Recorded output of programs.",
         )
         .returns::<Vec<String>>(),
-        Route::get("/{name}/logs/exec-output/{file}", Access::Projects, Need::Guest, get_recording, "A recording.")
+        Route::get("/{name}/logs/exec-output/{file}", Access::Trusted, Need::GuestData, get_recording, "A recording.")
             .returns_raw(OCTET_STREAM),
         Route::delete(
             "/{name}/logs/exec-output/{file}",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             delete_recording,
             "Removes a recording.",
         )

@@ -1,7 +1,7 @@
 //! Routes for the image metadata and the file templates of an instance. `ports.image_parts` is the trait through which
 //! the template files are read and written on this member.
 //!
-//! `Access::Projects` admits all trusted clients, including those that are restricted to some projects. `Need::Guest`
+//! `Access::Trusted` admits all trusted clients, including those that are restricted to some projects. `Need::GuestData`
 //! is the right to access the data of guests, such as their files.
 
 use basalt_port::parts::{MAX_TEMPLATE_SIZE, is_template_name};
@@ -16,20 +16,14 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/{name}/metadata", Access::Projects, Need::View, get, "Image metadata of an instance.")
+        Route::get("/{name}/metadata", Access::Trusted, Need::View, get, "Image metadata of an instance.")
             .returns_editable::<ImageMetadata>(),
-        Route::put(
-            "/{name}/metadata",
-            Access::Projects,
-            Need::Edit,
-            put,
-            "Replaces the image metadata of an instance.",
-        )
-        .takes_json::<ImageMetadata>()
-        .edits_object(),
+        Route::put("/{name}/metadata", Access::Trusted, Need::Edit, put, "Replaces the image metadata of an instance.")
+            .takes_json::<ImageMetadata>()
+            .edits_object(),
         Route::patch(
             "/{name}/metadata",
-            Access::Projects,
+            Access::Trusted,
             Need::Edit,
             patch,
             "Changes the image metadata of an instance.",
@@ -38,8 +32,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .edits_object(),
         Route::get(
             "/{name}/metadata/templates",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             get_templates,
             "Names of templates, or the content of the one that `path` names.",
         )
@@ -48,8 +42,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_raw(OCTET_STREAM),
         Route::post(
             "/{name}/metadata/templates",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             set_template,
             "Creates or replaces a template.",
         )
@@ -58,8 +52,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_nothing(),
         Route::delete(
             "/{name}/metadata/templates",
-            Access::Projects,
-            Need::Guest,
+            Access::Trusted,
+            Need::GuestData,
             remove_template,
             "Removes a template.",
         )

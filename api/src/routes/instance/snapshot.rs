@@ -1,6 +1,6 @@
 //! Routes for the snapshots of an instance.
 //!
-//! `Access::Projects` admits all trusted clients, including those that are limited to certain projects. `Need::Protect`
+//! `Access::Trusted` admits all trusted clients, including those that are limited to certain projects. `Need::SnapshotsAndBackups`
 //! is the right to create, change and restore snapshots and backups.
 
 use basalt_service::instance::snapshot::{create, delete, get, patch, put, rename};
@@ -13,17 +13,17 @@ use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/{name}/snapshots", Access::Projects, Need::View, list, "Snapshots of an instance.")
+        Route::get("/{name}/snapshots", Access::Trusted, Need::View, list, "Snapshots of an instance.")
             .lists::<basalt_types::instance::Snapshot>(),
-        Route::post("/{name}/snapshots", Access::Projects, Need::Protect, create, "Creates a snapshot.")
+        Route::post("/{name}/snapshots", Access::Trusted, Need::SnapshotsAndBackups, create, "Creates a snapshot.")
             .takes_json::<SnapshotPost>()
             .starts_operation(),
-        Route::get("/{name}/snapshots/{snapshot}", Access::Projects, Need::View, get, "A snapshot.")
+        Route::get("/{name}/snapshots/{snapshot}", Access::Trusted, Need::View, get, "A snapshot.")
             .returns_editable::<basalt_types::instance::Snapshot>(),
         Route::put(
             "/{name}/snapshots/{snapshot}",
-            Access::Projects,
-            Need::Protect,
+            Access::Trusted,
+            Need::SnapshotsAndBackups,
             put,
             "Sets the expiry of a snapshot.",
         )
@@ -31,8 +31,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .edits_in_operation(),
         Route::patch(
             "/{name}/snapshots/{snapshot}",
-            Access::Projects,
-            Need::Protect,
+            Access::Trusted,
+            Need::SnapshotsAndBackups,
             patch,
             "Changes the expiry of a snapshot.",
         )
@@ -40,15 +40,21 @@ pub(crate) fn routes() -> Vec<Route> {
         .edits_in_operation(),
         Route::post(
             "/{name}/snapshots/{snapshot}",
-            Access::Projects,
-            Need::Protect,
+            Access::Trusted,
+            Need::SnapshotsAndBackups,
             rename,
             "Renames a snapshot, or sends it to another server.",
         )
         .takes_json::<Rename>()
         .starts_operation(),
-        Route::delete("/{name}/snapshots/{snapshot}", Access::Projects, Need::Protect, delete, "Deletes a snapshot.")
-            .starts_operation(),
+        Route::delete(
+            "/{name}/snapshots/{snapshot}",
+            Access::Trusted,
+            Need::SnapshotsAndBackups,
+            delete,
+            "Deletes a snapshot.",
+        )
+        .starts_operation(),
     ]
 }
 

@@ -1,5 +1,5 @@
-//! Routes that read the live state of guests, and that start, stop and freeze them. `Need::Power` is the right to start
-//! and stop instances. `Access::Projects` admits all trusted clients, including those with rights only in projects.
+//! Routes that read the live state of guests, and that start, stop and freeze them. `Need::StartAndStop` is the right to start
+//! and stop instances. `Access::Trusted` admits all trusted clients, including those with rights only in projects.
 
 use basalt_service::instance::state::{put, put_bulk};
 use basalt_service::protection::standby_age;
@@ -16,19 +16,19 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::put(
             "",
-            Access::Projects,
-            Need::Power,
+            Access::Trusted,
+            Need::StartAndStop,
             put_bulk,
             "Starts, stops, restarts, freezes or unfreezes all instances of a project.",
         )
         .takes_json::<BulkState>()
         .starts_operation(),
-        Route::get("/{name}/state", Access::Projects, Need::View, get, "The live state of an instance.")
+        Route::get("/{name}/state", Access::Trusted, Need::View, get, "The live state of an instance.")
             .returns::<State>(),
         Route::put(
             "/{name}/state",
-            Access::Projects,
-            Need::Power,
+            Access::Trusted,
+            Need::StartAndStop,
             put,
             "Starts, stops, restarts, freezes or unfreezes.",
         )

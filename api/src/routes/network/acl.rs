@@ -9,13 +9,13 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. A restricted client is one that has rights only in some projects. `Access::Projects` admits all
+/// Returns the routes. A restricted client is one that has rights only in some projects. `Access::Trusted` admits all
 /// trusted clients. `Access::ProjectWithOwn` admits a restricted client only if its project has its own networks,
-/// instead of sharing those of the default project. `Access::Admin` admits only unrestricted clients, and
-/// `Need::Inspect` is the right to read objects that belong to no project.
+/// instead of sharing those of the default project. `Access::Unrestricted` admits only unrestricted clients, and
+/// `Need::ViewCluster` is the right to read objects that belong to no project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/network-acls", Access::Projects, Need::View, list, "Access control lists.")
+        Route::get("/1.0/network-acls", Access::Trusted, Need::View, list, "Access control lists.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Acl>(),
         Route::post(
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes_json::<wire::Acl>()
         .creates_object(),
-        Route::get("/1.0/network-acls/{name}", Access::Projects, Need::View, get, "An access control list.")
+        Route::get("/1.0/network-acls/{name}", Access::Trusted, Need::View, get, "An access control list.")
             .returns_editable::<wire::Acl>(),
         Route::put(
             "/1.0/network-acls/{name}",
@@ -66,8 +66,8 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_nothing(),
         Route::get(
             "/1.0/network-acls/{name}/log",
-            Access::Admin,
-            Need::Inspect,
+            Access::Unrestricted,
+            Need::ViewCluster,
             get_log,
             "Packets logged by rules, one JSON object per line.",
         )

@@ -12,13 +12,13 @@ pub(crate) fn routes() -> Vec<Route> {
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/network-address-sets/{name}";
     vec![
-        Route::get("/1.0/network-address-sets", Access::Projects, Need::View, list, "Address sets.")
+        Route::get("/1.0/network-address-sets", Access::Trusted, Need::View, list, "Address sets.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::AddressSet>(),
         Route::post("/1.0/network-address-sets", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates an address set.")
             .takes_json::<wire::AddressSet>()
             .creates_object(),
-        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "An address set.")
+        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "An address set.")
             .returns_editable::<wire::AddressSet>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.")
             .takes_json::<wire::Put>()

@@ -12,7 +12,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/1.0/networks/{name}/load-balancers",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             list,
             "Load balancers of a network.",
@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes_json::<wire::Balancer>()
         .creates_object(),
-        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A load balancer.")
+        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A load balancer.")
             .returns_editable::<wire::Balancer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a load balancer.")
             .takes_json::<wire::BalancerPut>()

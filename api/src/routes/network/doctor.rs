@@ -16,13 +16,19 @@ use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/networks/{name}/doctor", Access::Admin, Need::Inspect, get, "Problems of a logical network.")
-            .returns::<Diagnosis>(),
+        Route::get(
+            "/1.0/networks/{name}/doctor",
+            Access::Unrestricted,
+            Need::ViewCluster,
+            get,
+            "Problems of a logical network.",
+        )
+        .returns::<Diagnosis>(),
     ]
 }
 
 /// How long another member may take to report on its switch.
-const PEER_DEADLINE: Duration = Duration::from_secs(5);
+const SWITCH_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles `GET /1.0/networks/{name}/doctor`. If the caller is another member, which is collecting the
 /// reports, the response covers only the switch of this host.
@@ -61,10 +67,10 @@ async fn switch_report(call: &HttpCall, network: &Network, node: NodeId) -> Host
     if !call.view.is_online(node) {
         return host_without_report("the member is offline".into());
     }
-    match tokio::time::timeout(PEER_DEADLINE, request_switch_report(call, network, node)).await {
+    match tokio::time::timeout(SWITCH_REPORT_TIMEOUT, request_switch_report(call, network, node)).await {
         Ok(Ok(host)) => host,
         Ok(Err(error)) => host_without_report(error.to_string()),
-        Err(_) => host_without_report(format!("no answer within {} s", PEER_DEADLINE.as_secs())),
+        Err(_) => host_without_report(format!("no answer within {} s", SWITCH_REPORT_TIMEOUT.as_secs())),
     }
 }
 

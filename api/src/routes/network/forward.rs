@@ -2,7 +2,7 @@
 //! network.
 //!
 //! Each route has its path, the clients that may call it (`Access`), the right that they need, its handler and its
-//! summary. The chained calls describe the request and the response. `Access::Projects` admits all trusted clients,
+//! summary. The chained calls describe the request and the response. `Access::Trusted` admits all trusted clients,
 //! including restricted ones, which have access only to some projects.
 
 use basalt_service::network::forward::{create, delete, get, list, patch, put};
@@ -16,12 +16,12 @@ pub(crate) fn routes() -> Vec<Route> {
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/forwards/{listen}";
     vec![
-        Route::get("/1.0/networks/{name}/forwards", Access::Projects, Need::View, list, "Forwards of a network.")
+        Route::get("/1.0/networks/{name}/forwards", Access::Trusted, Need::View, list, "Forwards of a network.")
             .lists::<wire::Forward>(),
         Route::post("/1.0/networks/{name}/forwards", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a forward.")
             .takes_json::<wire::Forward>()
             .creates_object(),
-        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
+        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a forward.")
             .takes_json::<wire::ForwardPut>()
             .edits_object(),

@@ -15,7 +15,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/1.0/networks/{name}/load-balancers/{listen}/state",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             get,
             "Health of the backends of a load balancer.",
@@ -32,7 +32,7 @@ async fn get(call: HttpCall, name: String, listen_address: String) -> Reply {
     if balancer.health_check().is_none() || balancer.listen_address.is_ipv6() {
         return reply::sync(BalancerState::default());
     }
-    if let Some(node) = packet_path::member_with_ovn_access(&call).await {
+    if let Some(node) = packet_path::other_member_to_query_ovn(&call).await {
         // This error makes the API forward the request to that member.
         return Err(Error::ForwardTo(node));
     }

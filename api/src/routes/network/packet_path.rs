@@ -14,7 +14,7 @@ use crate::reply::{self, Reply};
 /// Handles `GET /1.0/networks/{name}/state` of a logical network. A member that has no access to OVN's southbound
 /// database forwards the request to a member that has access.
 pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) -> Reply {
-    if let Some(node) = member_with_ovn_access(call).await {
+    if let Some(node) = other_member_to_query_ovn(call).await {
         match call.forward(node).await {
             Ok(response) => return Ok(response),
             // Fall back to the state that this member knows.
@@ -36,7 +36,7 @@ pub(crate) async fn logical_network_state(call: &HttpCall, network: &Network) ->
 }
 
 /// Returns another member that can query OVN, if this member cannot. A request from a member is not forwarded again.
-pub(super) async fn member_with_ovn_access(call: &HttpCall) -> Option<NodeId> {
+pub(super) async fn other_member_to_query_ovn(call: &HttpCall) -> Option<NodeId> {
     if call.caller.is_from_member || call.ports.network_diagnostics.has_southbound_database().await {
         return None;
     }

@@ -1,7 +1,7 @@
 //! Routes for the peerings of a network.
 //!
 //! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
-//! `Access::Projects` admits all trusted clients, including restricted ones.
+//! `Access::Trusted` admits all trusted clients, including restricted ones.
 
 use basalt_service::network::peer::{create, delete, get, list, patch, put};
 use basalt_types::network::Put;
@@ -14,7 +14,7 @@ pub(crate) fn routes() -> Vec<Route> {
     const MAY_MODIFY_NETWORKS: Access = Access::ProjectWithOwn(ProjectFeature::Networks);
     const OBJECT_PATH: &str = "/1.0/networks/{name}/peers/{peer}";
     vec![
-        Route::get("/1.0/networks/{name}/peers", Access::Projects, Need::View, list, "Peerings of a network.")
+        Route::get("/1.0/networks/{name}/peers", Access::Trusted, Need::View, list, "Peerings of a network.")
             .lists::<wire::Peer>(),
         Route::post(
             "/1.0/networks/{name}/peers",
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes_json::<wire::Peer>()
         .creates_object(),
-        Route::get(OBJECT_PATH, Access::Projects, Need::View, get, "One side of a peering.")
+        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "One side of a peering.")
             .returns_editable::<wire::Peer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces one side of a peering.")
             .takes_json::<Put>()

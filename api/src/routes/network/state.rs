@@ -1,7 +1,7 @@
 //! Routes for the live state of a network on a member, for its DHCP leases, and for waiting until a member has applied
 //! a change.
 //!
-//! `Access::Projects` also admits restricted clients. The target of a request is the member in its `target=` parameter.
+//! `Access::Trusted` also admits restricted clients. The target of a request is the member in its `target=` parameter.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -27,14 +27,14 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/1.0/networks/{name}/state",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             get,
             "Live state of a network on a member.",
         )
-        .with_target()
+        .with_target_member_parameter()
         .returns::<State>(),
-        Route::get("/1.0/networks/{name}/leases", Access::Projects, Need::View, leases, "DHCP leases of a network.")
+        Route::get("/1.0/networks/{name}/leases", Access::Trusted, Need::View, leases, "DHCP leases of a network.")
             .returns::<Vec<Lease>>(),
     ]
 }
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
 /// Returns the route with which members ask each other what they have applied.
 pub(super) fn applied_version_routes() -> Vec<Route> {
     let summary = "For members only: waits until this member has applied a state version to a part of its host.";
-    let route = Route::get("/1.0/applied/{part}/{version}", Access::Projects, Need::View, get_apply_errors, summary);
+    let route = Route::get("/1.0/applied/{part}/{version}", Access::Trusted, Need::View, get_apply_errors, summary);
     vec![route.returns::<BTreeMap<String, String>>()]
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
             "/1.0/network-trace",
-            Access::Projects,
+            Access::Trusted,
             Need::View,
             get,
             "Traces the path of a packet from an instance.",

@@ -8,26 +8,32 @@ use basalt_types::zone as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. All trusted clients may read the zones of their projects (`Access::Projects`). Only unrestricted
-/// clients may change them (`Access::Admin`).
+/// Returns the routes. All trusted clients may read the zones of their projects (`Access::Trusted`). Only unrestricted
+/// clients may change them (`Access::Unrestricted`).
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/network-zones", Access::Projects, Need::View, list, "Network zones.")
+        Route::get("/1.0/network-zones", Access::Trusted, Need::View, list, "Network zones.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Zone>(),
-        Route::post("/1.0/network-zones", Access::Admin, Need::Cluster, create, "Creates a network zone.")
+        Route::post("/1.0/network-zones", Access::Unrestricted, Need::EditCluster, create, "Creates a network zone.")
             .takes_json::<wire::Zone>()
             .creates_object(),
-        Route::get("/1.0/network-zones/{zone}", Access::Projects, Need::View, get, "A network zone.")
+        Route::get("/1.0/network-zones/{zone}", Access::Trusted, Need::View, get, "A network zone.")
             .returns_editable::<wire::Zone>(),
-        Route::put("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, put, "Replaces a zone.")
+        Route::put("/1.0/network-zones/{zone}", Access::Unrestricted, Need::EditCluster, put, "Replaces a zone.")
             .takes_json::<Put>()
             .edits_object(),
-        Route::patch("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, patch, "Changes a zone.")
+        Route::patch("/1.0/network-zones/{zone}", Access::Unrestricted, Need::EditCluster, patch, "Changes a zone.")
             .takes_json::<Put>()
             .edits_object(),
-        Route::delete("/1.0/network-zones/{zone}", Access::Admin, Need::Cluster, delete, "Removes an unused zone.")
-            .returns_nothing(),
+        Route::delete(
+            "/1.0/network-zones/{zone}",
+            Access::Unrestricted,
+            Need::EditCluster,
+            delete,
+            "Removes an unused zone.",
+        )
+        .returns_nothing(),
     ]
     .into_iter()
     .chain(record::routes())

@@ -1,5 +1,5 @@
 //! Routes of the volumes in a storage pool. `{kind}` is the type of volume in the Incus API, such as `custom`.
-//! `Access::Projects` admits all trusted clients, including restricted ones. A route that declares two kinds of
+//! `Access::Trusted` admits all trusted clients, including restricted ones. A route that declares two kinds of
 //! response returns one or the other, depending on the request.
 
 mod backup;
@@ -21,7 +21,7 @@ const VOLUME_EDITORS: Access = Access::ProjectWithOwn(ProjectFeature::Volumes);
 
 pub(crate) fn routes() -> Vec<Route> {
     let relative_routes = vec![
-        Route::get("", Access::Projects, Need::View, list::list, "Volumes of a pool, with their snapshots.")
+        Route::get("", Access::Trusted, Need::View, list::list, "Volumes of a pool, with their snapshots.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
         Route::post("", VOLUME_EDITORS, Need::Edit, post, "Creates a storage volume.")
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_raw(OCTET_STREAM)
             .returns_nothing()
             .starts_operation(),
-        Route::get("/{kind}", Access::Projects, Need::View, list::list, "Volumes of one kind, with their snapshots.")
+        Route::get("/{kind}", Access::Trusted, Need::View, list::list, "Volumes of one kind, with their snapshots.")
             .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
             .lists::<wire::Volume>(),
         Route::post(
@@ -44,13 +44,13 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_raw(OCTET_STREAM)
         .returns_nothing()
         .starts_operation(),
-        Route::get("/{kind}/{volume}", Access::Projects, Need::View, list::get, "A volume.")
+        Route::get("/{kind}/{volume}", Access::Trusted, Need::View, list::get, "A volume.")
             .returns_editable::<wire::Volume>(),
         Route::put(
             "/{kind}/{volume}",
             VOLUME_EDITORS,
             // Restoring a snapshot needs only the right to create and restore snapshots and backups.
-            Need::Protect,
+            Need::SnapshotsAndBackups,
             edit::put,
             "Replaces a volume's configuration, or restores a snapshot.",
         )
@@ -77,19 +77,21 @@ pub(crate) fn routes() -> Vec<Route> {
             "Deletes a volume with its snapshots.",
         )
         .returns_nothing(),
-        Route::get("/{kind}/{volume}/state", Access::Projects, Need::View, state::get, "Space that a volume takes.")
+        Route::get("/{kind}/{volume}/state", Access::Trusted, Need::View, state::get, "Space that a volume takes.")
             .returns::<wire::State>(),
     ];
     let all_routes =
         relative_routes.into_iter().chain(backup::routes()).chain(files::routes()).chain(snapshot::routes());
-    all_routes.map(|route| route.with_prefix("/1.0/storage-pools/{name}/volumes").in_project().with_target()).collect()
+    all_routes
+        .map(|route| route.with_prefix("/1.0/storage-pools/{name}/volumes").in_project().with_target_member_parameter())
+        .collect()
 }
 
 /// Creates a volume, with or without `{kind}` in the path. The request is forwarded to the member that will own it.
 async fn post(call: HttpCall, volume_path: VolumeParams) -> Outcome {
     let pool = call.find_pool(&volume_path.pool_name)?;
-    // `choose_remote` returns `None` if it has chosen this member.
-    let new_owner = owner::choose_remote(&call)?.unwrap_or_else(|| call.local_member_id());
+    // `choose_remote_owner` returns `None` if it has chosen this member.
+    let new_owner = owner::choose_remote_owner(&call)?.unwrap_or_else(|| call.local_member_id());
     call.forward_unless_local(new_owner)?;
     if has_file_body(&call.headers) {
         return upload::post(call, &pool).await;

@@ -19,17 +19,17 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::api::Api;
 use crate::call::HttpCall;
 use crate::error::Error;
-use crate::relay::{self, ListenerGuard, MISSED_PARAMETER};
+use crate::relay::{self, ListenerGuard, MISSED_EVENTS_PARAMETER};
 use crate::reply::Reply;
 use crate::route::{Access, Need, Parameter, Route};
 use crate::stream::socket::PING_INTERVAL;
 
-/// Returns the route. `Access::Projects` admits all trusted clients. `served_while_joining` also serves the route on
+/// Returns the route. `Access::Trusted` admits all trusted clients. `served_on_unix_socket_without_cluster` also serves the route on
 /// the unix socket before this host is in a cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/events", Access::Projects, Need::View, listen, "Events, as a stream.")
-            .served_while_joining()
+        Route::get("/1.0/events", Access::Trusted, Need::View, listen, "Events, as a stream.")
+            .served_on_unix_socket_without_cluster()
             .in_project()
             .with_parameters(&[Parameter::AllProjects, Parameter::Type])
             .upgrades_to_protocol("a websocket"),
@@ -141,7 +141,7 @@ async fn listen(call: HttpCall) -> Reply {
     // A member whose relay was disconnected asks for the final events of recent operations, because its clients may
     // still be waiting for them.
     let missed_events =
-        if call.flag(MISSED_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
+        if call.flag(MISSED_EVENTS_PARAMETER) { call.tasks.operations.recent_final_events() } else { Vec::new() };
     let api = call.api.clone();
     let lease = call.rights_lease();
     let caller = call.caller.clone();

@@ -10,14 +10,14 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the route. `Access::Metrics` admits trusted clients and metrics certificates, or all callers if
-/// `core.metrics_authentication` is off. `in_project` and `with_target` declare the query parameters `project` and
+/// `core.metrics_authentication` is off. `in_project` and `with_target_member_parameter` declare the query parameters `project` and
 /// `target`; the latter names the member that answers.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/metrics", Access::Metrics, Need::View, get, "Metrics of this member, for Prometheus.")
             .served_without_cluster()
             .in_project()
-            .with_target()
+            .with_target_member_parameter()
             .with_parameters(&[Parameter::Format])
             .returns_raw("text/plain; version=0.0.4; charset=utf-8"),
     ]
@@ -65,10 +65,10 @@ async fn get(call: HttpCall) -> Reply {
     let registry = is_unrestricted.then_some(&call.api.registry);
     let mut text = protection::render_instance_verdicts(&call, &call.api.standby_copy_cache, &local_instances);
     if naming == NamingScheme::Basalt {
-        text.push_str(&protection::render_running(&local_instances));
+        text.push_str(&protection::render_running_gauge(&local_instances));
     }
     if is_unrestricted {
-        text.push_str(&protection::render_target_verdicts(&call));
+        text.push_str(&protection::render_backup_target_verdicts(&call));
     }
     text.push_str(&render_page(naming, &samples, daemon, registry));
     Ok(reply::raw(CONTENT_TYPE, text))

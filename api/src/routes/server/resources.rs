@@ -10,9 +10,9 @@ use crate::route::{Access, Need, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/resources", Access::Admin, Need::Inspect, get, "Hardware of the host.")
-            .served_while_joining()
-            .with_target()
+        Route::get("/1.0/resources", Access::Unrestricted, Need::ViewCluster, get, "Hardware of the host.")
+            .served_on_unix_socket_without_cluster()
+            .with_target_member_parameter()
             .returns::<Resources>(),
     ]
 }

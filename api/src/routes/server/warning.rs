@@ -5,32 +5,38 @@ use basalt_types::warning as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. `Need::Inspect` is the right to read objects that belong to no project, and `Need::Cluster` the
-/// right to change them. `Access::Admin` excludes callers that are limited to some projects.
+/// Returns the routes. `Need::ViewCluster` is the right to read objects that belong to no project, and `Need::EditCluster` the
+/// right to change them. `Access::Unrestricted` excludes callers that are limited to some projects.
 ///
 /// The chained methods describe a route: `in_project` adds the query parameter `project`, `returns_editable` means that
 /// the response has an ETag, and `edits_object` means that the request accepts `If-Match`.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
-        Route::get("/1.0/warnings", Access::Admin, Need::Inspect, list, "Warnings.")
+        Route::get("/1.0/warnings", Access::Unrestricted, Need::ViewCluster, list, "Warnings.")
             .in_project()
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Warning>(),
-        Route::get("/1.0/warnings/{id}", Access::Admin, Need::Inspect, get, "A warning.")
+        Route::get("/1.0/warnings/{id}", Access::Unrestricted, Need::ViewCluster, get, "A warning.")
             .returns_editable::<wire::Warning>(),
-        Route::put("/1.0/warnings/{id}", Access::Admin, Need::Cluster, put, "Marks a warning as acknowledged or new.")
-            .takes_json::<wire::Put>()
-            .edits_object(),
-        Route::patch(
+        Route::put(
             "/1.0/warnings/{id}",
-            Access::Admin,
-            Need::Cluster,
+            Access::Unrestricted,
+            Need::EditCluster,
             put,
             "Marks a warning as acknowledged or new.",
         )
         .takes_json::<wire::Put>()
         .edits_object(),
-        Route::delete("/1.0/warnings/{id}", Access::Admin, Need::Cluster, delete, "Deletes a warning.")
+        Route::patch(
+            "/1.0/warnings/{id}",
+            Access::Unrestricted,
+            Need::EditCluster,
+            put,
+            "Marks a warning as acknowledged or new.",
+        )
+        .takes_json::<wire::Put>()
+        .edits_object(),
+        Route::delete("/1.0/warnings/{id}", Access::Unrestricted, Need::EditCluster, delete, "Deletes a warning.")
             .returns_nothing(),
     ]
 }

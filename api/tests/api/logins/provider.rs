@@ -115,8 +115,10 @@ async fn a_stream_of_an_access_token_lasts_as_long_as_a_login() {
     let who = Identity::authenticated(&user(&world).await, None, "127.0.0.1:1".into());
     world.client().patch("/1.0", json!({"config": {"auth.login_expiry": "1S"}})).await.ok();
     let opened_at = Instant::now();
-    let lease =
-        RightsLease::new(Arc::new(world.nodes[0].cluster.clone()), &who.with_rights_for(Need::Guest, &world.state()));
+    let lease = RightsLease::new(
+        Arc::new(world.nodes[0].cluster.clone()),
+        &who.with_rights_for(Need::GuestData, &world.state()),
+    );
     tokio::time::timeout(Duration::from_secs(10), lease.wait_until_ended()).await.expect("the stream ends");
     assert!(opened_at.elapsed() >= Duration::from_secs(1));
 }

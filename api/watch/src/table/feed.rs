@@ -12,7 +12,7 @@ use basalt_model::port::RaftStatus;
 use basalt_model::{InstanceId, ProjectName, StateView, Table};
 use basalt_port::clock;
 use basalt_service::Service;
-use basalt_service::protection::{ProtectionAssessor, StandbyCopyAges, is_cut_off, standby_age};
+use basalt_service::protection::{ProtectionAssessor, StandbyCopyAges, is_cut_off_from_quorum, standby_age};
 use basalt_service::render::LiveStates;
 use basalt_types::protection::Level;
 use basalt_types::watch::{Row, Usage};
@@ -73,7 +73,7 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
     contact_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let version = feed.view.version;
-        let has_unsent_samples = feed.has_unsent_samples;
+        let has_unsent_samples = feed.has_unsent_changes;
         let next_change = async {
             sleep_until(next_frame_at).await;
             if !has_unsent_samples {
@@ -88,7 +88,7 @@ pub(super) async fn run(service: Arc<Service>, frames: watch::Sender<Option<Fram
                 pending_samples = None;
                 feed.apply_samples(&samples);
             }
-            _ = contact_check.tick() => feed.has_unsent_samples |= is_cut_off(&service.tasks.cluster.raft_status()) != feed.is_cut_off,
+            _ = contact_check.tick() => feed.has_unsent_changes |= is_cut_off_from_quorum(&service.tasks.cluster.raft_status()) != feed.is_cut_off,
             () = next_change => {
                 feed.update_rows(service.latest_view(), &service.tasks.cluster.raft_status());
                 frames.send_replace(Some(feed.frame.clone()));
@@ -110,7 +110,7 @@ struct Feed {
     /// Rows whose addresses have changed, or whose failover, standby or backup verdicts may have changed.
     outdated_rows: BTreeSet<InstanceId>,
     /// Whether there are samples, or a loss or return of the quorum, that the listeners have not seen.
-    has_unsent_samples: bool,
+    has_unsent_changes: bool,
     /// Guests without an address, and when they were seen to start.
     starting_guests: BTreeMap<InstanceId, Instant>,
     /// When the next regular samples are due. Only these update the resource usage in `frame`.
@@ -128,7 +128,7 @@ impl Feed {
             standby_copy_ages: StandbyCopyAges::new(),
             is_cut_off: false,
             outdated_rows: BTreeSet::new(),
-            has_unsent_samples: false,
+            has_unsent_changes: false,
             starting_guests: BTreeMap::new(),
             usage_due_at: Instant::now(),
             startup_sample_due_at: Instant::now(),
@@ -174,14 +174,14 @@ impl Feed {
             self.frame.usage = Arc::new(usage.collect());
             self.usage_due_at = now + SAMPLE_INTERVAL;
         }
-        self.has_unsent_samples = true;
+        self.has_unsent_changes = true;
     }
 
     /// Renders the rows that may differ in `view`.
     fn update_rows(&mut self, view: StateView, raft_status: &RaftStatus) {
         let mut ids = std::mem::take(&mut self.outdated_rows);
         ids.extend(affected_instances(&self.view, &view));
-        if self.is_cut_off != is_cut_off(raft_status) {
+        if self.is_cut_off != is_cut_off_from_quorum(raft_status) {
             self.is_cut_off = !self.is_cut_off;
             ids.extend(view.instances.keys());
         }
@@ -209,7 +209,7 @@ impl Feed {
             self.frame.rows.insert(id, Arc::new((instance.project.clone(), row)));
         }
         self.view = view;
-        self.has_unsent_samples = false;
+        self.has_unsent_changes = false;
     }
 }
 

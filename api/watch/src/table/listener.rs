@@ -9,7 +9,7 @@ use basalt_model::{Cluster, InstanceId, ProjectName};
 use basalt_port::clock;
 use basalt_service::Call;
 use basalt_service::identity::Identity;
-use basalt_service::protection::is_cut_off;
+use basalt_service::protection::is_cut_off_from_quorum;
 use basalt_types::watch::{Message, Row};
 use tokio::time::{Instant, timeout};
 
@@ -112,7 +112,7 @@ impl Listener {
             kind: kind.into(),
             time: clock::now_text(),
             stale: raft_status.is_view_stale,
-            quorum: raft_status.leader.is_some() && !is_cut_off(&raft_status),
+            quorum: raft_status.leader.is_some() && !is_cut_off_from_quorum(&raft_status),
             contact_age: raft_status.since_leader_contact.map(|elapsed| elapsed.as_secs()),
             rows,
             removed: removed_ids,

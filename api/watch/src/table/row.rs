@@ -1,7 +1,7 @@
 //! Builds the rows of the live table of instances, from the cluster state and from samples (`LiveState`), which are the
 //! latest measurements of running guests.
 
-use basalt_model::instance::{Cause, Engine, Instance, Intent, Kind, Phase, Placement};
+use basalt_model::instance::{Engine, Instance, Intent, Kind, Phase, Placement, PlacementEvent};
 use basalt_model::keys::instance as keys;
 use basalt_model::{InstanceId, NodeId, StateView, VolumeId};
 use basalt_port::{LiveState, clock};
@@ -84,7 +84,7 @@ fn taken_over_from(view: &StateView, instance: &Instance) -> Option<String> {
         .pending
         .placement_reason
         .as_ref()
-        .filter(|placement_record| placement_record.cause == Cause::Failover)?;
+        .filter(|placement_record| placement_record.cause == PlacementEvent::Failover)?;
     member_name(view, placement_record.previous_owner?)
 }
 

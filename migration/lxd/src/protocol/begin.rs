@@ -2,7 +2,7 @@
 
 use basalt_model::SnapshotId;
 use basalt_storage::{Build, BuildStart};
-use basalt_transfer::{Error, Target};
+use basalt_transfer::{DestinationVolume, Error};
 
 /// A volume that is being created, or refreshed (updated from its source).
 #[derive(Debug)]
@@ -14,8 +14,8 @@ pub struct StartedBuild {
 }
 
 /// Starts the build. Returns `None` if the volume is already complete.
-pub async fn begin(target: Target<'_>) -> Result<Option<StartedBuild>, Error> {
-    let Target { store, new_volume, temporary_snapshots, .. } = target;
+pub async fn begin(target: DestinationVolume<'_>) -> Result<Option<StartedBuild>, Error> {
+    let DestinationVolume { store, new_volume, temporary_snapshots, .. } = target;
     if !target.is_refresh {
         let base_snapshot = None;
         return Ok(match store.streams.build(new_volume, base_snapshot).await? {

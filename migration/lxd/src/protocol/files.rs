@@ -86,7 +86,7 @@ mod tests {
 
     /// The options must equal those of LXD and Incus, because they determine rsync's wire protocol.
     #[test]
-    fn arguments_are_those_of_the_other_servers() {
+    fn arguments_are_those_of_lxd_and_incus() {
         assert_eq!(
             receiver_arguments(ALL, "/volume/").join(" "),
             "--server -vlogDtpre.iLsfx --numeric-ids --devices --partial --sparse --modify-window=-1 --xattrs \

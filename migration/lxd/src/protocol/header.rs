@@ -191,7 +191,7 @@ pub struct SessionOffer {
 
 /// The final result of a copy. A failure may be sent at any time.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Verdict {
+pub struct CopyResult {
     /// Whether the target has everything.
     #[prost(bool, required, tag = "1")]
     pub success: bool,
@@ -200,10 +200,10 @@ pub struct Verdict {
     pub why: Option<String>,
 }
 
-impl Verdict {
+impl CopyResult {
     /// The copy has failed.
     pub fn failed(reason: impl Into<String>) -> Self {
-        Verdict { success: false, why: Some(reason.into()) }
+        CopyResult { success: false, why: Some(reason.into()) }
     }
 }
 
@@ -336,7 +336,7 @@ pub async fn receive(control: &mut Socket) -> io::Result<Header> {
     };
     match Header::decode(bytes.clone()) {
         Ok(header) => Ok(header),
-        Err(_) => match Verdict::decode(bytes) {
+        Err(_) => match CopyResult::decode(bytes) {
             Ok(verdict) => Err(io::Error::other(verdict.why.unwrap_or_default())),
             Err(_) => Err(invalid_frame_error("is no header")),
         },
@@ -344,11 +344,11 @@ pub async fn receive(control: &mut Socket) -> io::Result<Header> {
 }
 
 /// Waits for the final result from the other side. Returns `None` if that side only closes the connection, as LXD does.
-pub async fn receive_verdict(control: &mut Socket) -> io::Result<Option<Verdict>> {
+pub async fn receive_copy_result(control: &mut Socket) -> io::Result<Option<CopyResult>> {
     match control.receive().await? {
         None => Ok(None),
         Some(Message::Bytes(bytes)) => {
-            Verdict::decode(bytes).map(Some).map_err(|_| invalid_frame_error("is no verdict"))
+            CopyResult::decode(bytes).map(Some).map_err(|_| invalid_frame_error("is no verdict"))
         }
         Some(Message::End) => Err(invalid_frame_error("is no verdict")),
     }

@@ -11,7 +11,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use basalt_model::instance::{VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables};
+use basalt_model::instance::{VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables_file};
 use basalt_port::migration::PayloadKind;
 use basalt_runtime::spawn_blocking;
 use basalt_step::StepError;
@@ -120,7 +120,7 @@ fn keep_firmware_state(volume: &Tree) -> io::Result<()> {
     let state = Path::new(STATE_DIRECTORY);
     for entry in volume.read_dir(STAGING_DIRECTORY)?.into_iter().take(MAX_FILES) {
         let path = Path::new(&entry.name);
-        if is_uefi_variables(entry.name.as_bytes()) {
+        if is_uefi_variables_file(entry.name.as_bytes()) {
             make_directory(volume, state)?;
             copy_as(&staging, path, volume, &state.join(path))?;
         } else if is_tpm_directory(entry.name.as_bytes()) && staging.stat(path)?.kind == NodeKind::Dir {

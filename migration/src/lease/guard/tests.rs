@@ -115,8 +115,8 @@ async fn the_guard_of_an_earlier_agent_ends_if_nobody_takes_over() {
     std::fs::write(dir.path().join(PROCESS_RECORD_FILE), serde_json::to_vec(&process).unwrap()).unwrap();
     let settings = Settings { state_dir: dir.path().to_owned(), cgroup_prefix: String::new(), engine: "fake".into() };
     let guard = Guard::new(settings, Arc::new(HostRunner));
-    assert_eq!(guard.process_state().await, Presence::Alive);
+    assert_eq!(guard.process_state().await, GuardState::Alive);
     guard.send_order(Duration::MAX, &BTreeSet::new(), &LockedSharedVolumes::new()).await.unwrap();
     timeout(ORDER_TIMEOUT, former.wait()).await.expect("it was killed").unwrap();
-    assert_eq!(guard.process_state().await, Presence::Dismissed);
+    assert_eq!(guard.process_state().await, GuardState::Dismissed);
 }

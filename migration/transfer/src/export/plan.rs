@@ -11,9 +11,9 @@ use std::sync::Arc;
 use basalt_model::{SnapshotId, VolumeId};
 use basalt_runtime::error_chain;
 use basalt_storage::delta::{self, State};
-use basalt_storage::{Error, Guid, Native, Point, Store};
+use basalt_storage::{Error, NativeStreams, Point, StateGuid, Store};
 
-use super::{Freeze, VolumeExport};
+use super::{SnapshotPolicy, VolumeExport};
 use crate::request::{Base, Offer, Request};
 
 /// A state to be sent.
@@ -23,16 +23,16 @@ pub(super) struct StateToSend {
     /// The id of the snapshot that the receiver makes of this state. `None` for the last state.
     pub(super) snapshot: Option<SnapshotId>,
     /// Identifies the content of the state, and is the same in every copy of the volume.
-    pub(super) guid: Guid,
+    pub(super) guid: StateGuid,
 }
 
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The file system's own stream format, if it is used. `None` for changes between directory trees, which every pool
     /// can apply.
-    pub(super) native_streams: Option<Arc<dyn Native>>,
+    pub(super) native_streams: Option<Arc<dyn NativeStreams>>,
     /// The base snapshot, whose state the receiver also has.
-    pub(super) base_snapshot: Option<(SnapshotId, Guid)>,
+    pub(super) base_snapshot: Option<(SnapshotId, StateGuid)>,
     /// The files of the base snapshot, if trees are compared.
     pub(super) base_tree: Option<State>,
     /// Whether the receiver sends a description of its files, with checksums.
@@ -63,11 +63,11 @@ impl Plan {
             // `request.last_state_snapshot` is the snapshot id that the receiver has chosen for the last state.
             None => StateToSend { point: Point::Now, snapshot: None, guid: request.last_state_snapshot.into() },
         });
-        let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
+        let receiver_guids: BTreeSet<StateGuid> = request.receiver_states.iter().copied().collect();
         // The index of each state in `snapshots`, which is ordered oldest first. `None` for the current content.
         let positions: Vec<Option<usize>> = states.iter().map(|state| position_of(&snapshots, state.point)).collect();
         let first_position = positions[0].unwrap_or(snapshots.len());
-        let is_common = |(_, guid): &(SnapshotId, Guid)| receiver_guids.contains(guid);
+        let is_common = |(_, guid): &(SnapshotId, StateGuid)| receiver_guids.contains(guid);
         // The base is the newest common snapshot before the first requested state, or else any common snapshot.
         let older_base = snapshots[..first_position].iter().rfind(|state| is_common(state));
         let base_snapshot = if needs_description {
@@ -128,7 +128,7 @@ impl Plan {
 }
 
 /// The best native format of a pool that the receiver can read.
-pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<Arc<dyn Native>> {
+pub(crate) fn common_native_format(store: &Store, request: &Request) -> Option<Arc<dyn NativeStreams>> {
     let native = store.native_streams.clone()?;
     native
         .with_newer_format()
@@ -145,11 +145,11 @@ pub(super) async fn needs_receiver_description(export: &VolumeExport, request: &
     // `Taken` the snapshot exists already. Both are used in pools where a snapshot is a full copy.
     if !request.can_describe_content
         || request.receiver_states.is_empty()
-        || matches!(export.snapshot_policy, Freeze::Never | Freeze::Taken(_))
+        || matches!(export.snapshot_policy, SnapshotPolicy::Never | SnapshotPolicy::Taken(_))
     {
         return Ok(request.can_describe_content);
     }
-    let receiver_guids: BTreeSet<Guid> = request.receiver_states.iter().copied().collect();
+    let receiver_guids: BTreeSet<StateGuid> = request.receiver_states.iter().copied().collect();
     let local_snapshots = export.store.snapshots.guids(request.source_volume).await?;
     Ok(!local_snapshots.iter().any(|(_, guid)| receiver_guids.contains(guid)))
 }
@@ -177,7 +177,7 @@ pub(crate) async fn open_state(store: &Store, volume: VolumeId, point: Point) ->
 }
 
 fn state_of_snapshot(
-    snapshots: &[(SnapshotId, Guid)],
+    snapshots: &[(SnapshotId, StateGuid)],
     source_id: SnapshotId,
     target_id: Option<SnapshotId>,
 ) -> Result<StateToSend, Error> {
@@ -186,7 +186,7 @@ fn state_of_snapshot(
     Ok(StateToSend { point: Point::Snapshot(source_id), snapshot: target_id, guid: *guid })
 }
 
-fn position_of(snapshots: &[(SnapshotId, Guid)], point: Point) -> Option<usize> {
+fn position_of(snapshots: &[(SnapshotId, StateGuid)], point: Point) -> Option<usize> {
     match point {
         Point::Now => None,
         Point::Snapshot(snapshot) => snapshots.iter().position(|(id, _)| *id == snapshot),

@@ -4,7 +4,7 @@
 //! In each session, the receiver sends a `Request`, and the sender answers with an `Offer`, followed by the states. The
 //! states arrive as native streams, such as those of `zfs send`, or as changes between directory trees. The first state
 //! can be sent as changes from a base. The base is either a snapshot that both ends have, or existing content that the
-//! receiver describes to the sender by checksums. A `Guid` identifies the content of a snapshot on all members.
+//! receiver describes to the sender by checksums. A `StateGuid` identifies the content of a snapshot on all members.
 //!
 //! The pool receives the states into a build, a volume under construction. `Attached` is a usable volume.
 
@@ -12,10 +12,10 @@ mod check;
 mod describe;
 
 use basalt_model::SnapshotId;
-use basalt_storage::{Attached, Build, BuildStart, Guid, NativeBuild, NewVolume, Point, Progress, delta};
+use basalt_storage::{Attached, Build, BuildStart, NativeBuild, NewVolume, Point, Progress, StateGuid, delta};
 use uuid::Uuid;
 
-use super::{StreamFormat, Target};
+use super::{DestinationVolume, StreamFormat};
 use crate::error::Error;
 use crate::export::{open_state, update_checksums};
 use crate::frame::invalid_frame_error;
@@ -47,16 +47,16 @@ enum RefreshBase {
 pub(super) struct IncomingVolume<'a> {
     /// The volume to create or refresh (`new_volume`), its pool (`store`), and the record of temporary snapshots
     /// (`temporary_snapshots`).
-    target: Target<'a>,
+    target: DestinationVolume<'a>,
     options: &'a FetchOptions,
     /// The snapshots to receive: the id at the sender, and the id here.
     snapshots: Vec<(SnapshotId, SnapshotId)>,
     /// How many of `snapshots` have been received.
     received_count: usize,
     /// Snapshots of the volume that is refreshed.
-    existing_snapshots: Vec<(SnapshotId, Guid)>,
+    existing_snapshots: Vec<(SnapshotId, StateGuid)>,
     /// The snapshots of an existing replica, such as a standby copy, that the new volume replaces.
-    replaced_states: Vec<Guid>,
+    replaced_states: Vec<StateGuid>,
     builder: Builder,
     refresh_base: Option<RefreshBase>,
     /// Whether the received content differs from the base.
@@ -73,7 +73,7 @@ pub(super) struct IncomingVolume<'a> {
 }
 
 impl<'a> IncomingVolume<'a> {
-    pub(super) async fn new(target: Target<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
+    pub(super) async fn new(target: DestinationVolume<'a>, options: &'a FetchOptions) -> Result<Self, Error> {
         let existing_snapshots =
             if target.is_refresh { target.store.snapshots.guids(target.new_volume.id).await? } else { Vec::new() };
         let replaced_states = states_to_replace(target).await?;
@@ -236,7 +236,7 @@ impl<'a> IncomingVolume<'a> {
 
     /// Starts the build, and returns the content that must be described to the sender.
     async fn prepare(&mut self, offer: &Offer) -> Result<ContentToDescribe, Error> {
-        let Target { store, new_volume: to, .. } = self.target;
+        let DestinationVolume { store, new_volume: to, .. } = self.target;
         // An interrupted in-place refresh loses the volume. It is therefore allowed only if the volume has no snapshots
         // and gets none for the next precopy round, because those snapshots would be left without their volume.
         let to = &NewVolume {
@@ -362,7 +362,7 @@ impl<'a> IncomingVolume<'a> {
     /// Installs the received content as the volume.
     pub(super) async fn finish(&mut self) -> Result<Attached, Error> {
         let attached = self.install().await?;
-        let Target { store, new_volume: to, .. } = self.target;
+        let DestinationVolume { store, new_volume: to, .. } = self.target;
         if self.is_move() && store.native_streams.is_some() {
             for snapshot in store.snapshots.list(to.id).await? {
                 if self.is_round_snapshot(snapshot) && self.round_snapshot != Some(snapshot) {
@@ -374,7 +374,7 @@ impl<'a> IncomingVolume<'a> {
     }
 
     async fn install(&mut self) -> Result<Attached, Error> {
-        let Target { store, new_volume: to, .. } = self.target;
+        let DestinationVolume { store, new_volume: to, .. } = self.target;
         match std::mem::replace(&mut self.builder, Builder::Nothing) {
             Builder::Complete(attached) => Ok(attached),
             Builder::Native(build) => Ok(build.finish().await?),
@@ -405,8 +405,8 @@ impl<'a> IncomingVolume<'a> {
 }
 
 /// Returns the snapshots of an existing replica, if the transfer replaces that replica instead of refreshing it.
-async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_storage::Error> {
-    let Target { store, new_volume: to, is_refresh: refresh, .. } = target;
+async fn states_to_replace(target: DestinationVolume<'_>) -> Result<Vec<StateGuid>, basalt_storage::Error> {
+    let DestinationVolume { store, new_volume: to, is_refresh: refresh, .. } = target;
     if refresh || !to.is_replica || store.volumes.find(to.id).await?.is_none_or(|volume| !volume.is_complete) {
         return Ok(Vec::new());
     }
@@ -414,8 +414,11 @@ async fn states_to_replace(target: Target<'_>) -> Result<Vec<Guid>, basalt_stora
 }
 
 /// Whether the volume's current content still equals the base of its refresh.
-async fn equals_refresh_base(target: Target<'_>, base: Option<RefreshBase>) -> Result<bool, basalt_storage::Error> {
-    let Target { store, new_volume: to, .. } = target;
+async fn equals_refresh_base(
+    target: DestinationVolume<'_>,
+    base: Option<RefreshBase>,
+) -> Result<bool, basalt_storage::Error> {
+    let DestinationVolume { store, new_volume: to, .. } = target;
     match base {
         None => Ok(false),
         Some(RefreshBase::CurrentContent) => Ok(true),

@@ -21,7 +21,7 @@ use basalt_storage::{Attached, Draft, Point, Recurrence, Store, has_protected_fi
 
 use super::VolumeRequest;
 use crate::export::common_native_format;
-use crate::{Freeze, Refusal, Request, TemporarySnapshots, VolumeExport, VolumeProvider};
+use crate::{Refusal, Request, SnapshotPolicy, TemporarySnapshots, VolumeExport, VolumeProvider};
 
 /// How long the pools of this host may take to open.
 const POOL_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,21 +86,28 @@ impl VolumeProvider for VolumeSender {
             // If a VM writes to the disk, a snapshot of it can be sent.
             Err(StepError::Refused(_)) if has_instant_clones || has_layers => {
                 let allow_running_vms = true;
-                (self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?, Freeze::Always)
+                (
+                    self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?,
+                    SnapshotPolicy::Always,
+                )
             }
             // Data that changes during this round is sent again in the next.
             Err(StepError::Refused(_)) if is_precopy_round(request) => {
                 let allow_running_vms = true;
-                (self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?, Freeze::Never)
+                (
+                    self.lock_for_reading(&volume_request, allow_running_vms).await.map_err(to_refusal)?,
+                    SnapshotPolicy::Never,
+                )
             }
-            lock_result => {
-                (lock_result.map_err(to_refusal)?, if has_instant_clones { Freeze::IfPossible } else { Freeze::Never })
-            }
+            lock_result => (
+                lock_result.map_err(to_refusal)?,
+                if has_instant_clones { SnapshotPolicy::IfPossible } else { SnapshotPolicy::Never },
+            ),
         };
         let has_files = source_volume(&view, source).is_ok_and(|volume| volume.content() == Content::Files);
         let keeps_base = is_precopy_round(request) && has_files && common_native_format(&store, request).is_some();
         let snapshot_policy =
-            if keeps_base { Freeze::Keep(self.round_snapshot_id(&store, source)) } else { snapshot_policy };
+            if keeps_base { SnapshotPolicy::Keep(self.round_snapshot_id(&store, source)) } else { snapshot_policy };
         let mut transfer_snapshot = None;
         // Different ids mean that the volume is copied. In a move, the volume keeps its id.
         if request.destination_volume != request.source_volume {
@@ -113,7 +120,7 @@ impl VolumeProvider for VolumeSender {
         }
         let snapshot_policy = transfer_snapshot
             .as_ref()
-            .map_or(snapshot_policy, |transfer_snapshot| Freeze::Taken(transfer_snapshot.snapshot));
+            .map_or(snapshot_policy, |transfer_snapshot| SnapshotPolicy::Taken(transfer_snapshot.snapshot));
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
         Ok(VolumeExport {

@@ -33,9 +33,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Context;
 use crate::export::{open_state, store_checksums};
 use crate::volume::{VolumeRequest, VolumeSender};
-use crate::{Freeze, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider};
+use crate::{Refusal, Request, Sessions, SnapshotPolicy, TemporarySnapshots, VolumeExport, VolumeProvider};
 
-pub use round::{RoundRequest, RoundState};
+pub use round::{RoundRequest, RoundSnapshot};
 
 /// Maximum number of concurrent transfers to standby copies.
 const MAX_CONCURRENT_SENDS: usize = 3;
@@ -151,7 +151,7 @@ impl Exporter {
         // No new base is taken if the last snapshot belongs to a round, or if no snapshot is requested. The latter
         // happens when a resumed transfer has already received all its snapshots.
         if has_instant_clones
-            && request.snapshots.last().is_some_and(|(state, _)| !RoundState::is_round_snapshot(*state))
+            && request.snapshots.last().is_some_and(|(state, _)| !RoundSnapshot::is_round_snapshot(*state))
         {
             take_next_base(&base_snapshots(pools, standby_member), &store, request).await?;
         }
@@ -170,15 +170,15 @@ impl Exporter {
         // Cache the checksums of the snapshot's files. The snapshot for the next transfer reuses these files, so that
         // transfer has to read only the files that have changed.
         if let Some(snapshot) =
-            transfer_snapshot_id.or(content_snapshot.filter(|id| RoundState::is_round_snapshot(*id)))
+            transfer_snapshot_id.or(content_snapshot.filter(|id| RoundSnapshot::is_round_snapshot(*id)))
             && request.can_describe_content
         {
             store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
         let snapshot_policy = match transfer_snapshot_id {
-            Some(snapshot) => Freeze::Taken(snapshot),
-            None if has_instant_clones => Freeze::Always,
-            None => Freeze::Never,
+            Some(snapshot) => SnapshotPolicy::Taken(snapshot),
+            None if has_instant_clones => SnapshotPolicy::Always,
+            None => SnapshotPolicy::Never,
         };
         let rate = pool.and_then(|pool| transfer_rate(&pool.config));
         let compress = TRANSFER_COMPRESSION.of(&view.config);
@@ -309,7 +309,7 @@ pub async fn prepare_round(ctx: &Context, request: &RoundRequest) -> Result<(Vec
     let records = base_snapshots(&ctx.pools, request.standby_member);
     let mut stores = Vec::new();
     let mut locks = Vec::new();
-    for RoundState { volume, new_snapshot: state, standby_snapshots: receiver_snapshots } in &request.states {
+    for RoundSnapshot { volume, new_snapshot: state, standby_snapshots: receiver_snapshots } in &request.states {
         locks.push(pools.volume_lock(VolumeId::standby(*volume, ctx.local_member)).write().await);
         locks.push(pools.volume_lock(*volume).read().await);
         let store = pools.get(&ctx.cluster.view().pool_of(*volume).ok_or("one of its volumes no longer exists")?)?;
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn first_copies_leave_a_turn_to_the_others() {
+    async fn initial_copies_leave_a_slot_for_incremental_transfers() {
         let slots = SendSlots::default();
         let take =
             |copy: usize, is_first| slots.acquire(VolumeId(Uuid::from_u128(copy as u128)), is_first).now_or_never();
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn states_stay_as_long_as_a_copy_has_them() {
+    async fn base_snapshots_are_kept_while_the_standby_copy_has_them() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::new(Arc::new(FakeStore::new(PoolKind::Zfs, dir.path().join("pool"))));
         let states = TemporarySnapshots::new(dir.path().join("states"));

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use basalt_runtime::{Shutdown, Supervisor};
 use basalt_storage::Store;
 use basalt_transfer::{
-    Connection, Freeze, Link, Refusal, Request, Sessions, TemporarySnapshots, VolumeExport, VolumeProvider,
+    Connection, Link, Refusal, Request, Sessions, SnapshotPolicy, TemporarySnapshots, VolumeExport, VolumeProvider,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -32,7 +32,7 @@ impl VolumeProvider for Exporter {
         let compress = self.compress.load(Ordering::Relaxed);
         Ok(VolumeExport {
             store: self.store.clone(),
-            snapshot_policy: Freeze::Always,
+            snapshot_policy: SnapshotPolicy::Always,
             rate_limit: None,
             compress,
             lock: Box::new(()),

@@ -11,7 +11,7 @@ use basalt_model::{SnapshotId, VolumeId};
 use basalt_storage::delta::{ReceiverContent, State, receive_changes, send_changes};
 use basalt_storage::fake::FakeStore;
 use basalt_storage::{
-    Attached, Build, BuildStart, Error, Guid, Native, NativeBuild, NewVolume, Point, Progress, Store,
+    Attached, Build, BuildStart, Error, NativeBuild, NativeStreams, NewVolume, Point, Progress, StateGuid, Store,
 };
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -47,7 +47,7 @@ fn refused(why: &str) -> Error {
 }
 
 #[async_trait]
-impl Native for Numbered {
+impl NativeStreams for Numbered {
     fn format(&self) -> &'static str {
         "numbered"
     }
@@ -94,7 +94,7 @@ impl Build for NumberedBuild {
         self.build.begin_state(keep, size).await
     }
 
-    async fn snapshot(&mut self, id: SnapshotId, guid: Guid) -> Result<(), Error> {
+    async fn snapshot(&mut self, id: SnapshotId, guid: StateGuid) -> Result<(), Error> {
         self.build.snapshot(id, guid).await
     }
 
@@ -109,7 +109,7 @@ impl NativeBuild for NumberedBuild {
     async fn receive(
         &mut self,
         point: SnapshotId,
-        guid: Guid,
+        guid: StateGuid,
         input: &mut (dyn AsyncRead + Send + Unpin),
         progress: &Progress,
     ) -> Result<(), Error> {

@@ -138,7 +138,7 @@ pub(super) async fn remove_leftover(agent: &Agent, pool: &PoolName, id: VolumeId
     preserve::preserve_volume(&agent.migration_context, &latest_state, &store, pool, &local_copy).await?;
     tracing::info!(volume = %id, %pool, "removing a volume that no longer belongs here");
     // If the volume is a standby copy, stop reporting the copy before it is destroyed.
-    ctx.pools.standby_copies.forget(id.original(ctx.local_member)).await;
+    ctx.pools.standby_copies.forget(id.original_of_standby_copy_on(ctx.local_member)).await;
     Ok(store.volumes.destroy(id).await?)
 }
 

@@ -8,7 +8,7 @@ use crate::volume::plan::{self, Desired, FoundVolume, MISSING_VOLUME_MESSAGE, Pl
 
 /// Actual state of a volume on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Actual {
+pub(super) struct ObservedState {
     pub(super) volume: Option<FoundVolume>,
     /// Whether the size has been applied since the last edit of the volume's configuration.
     pub(super) is_size_applied: bool,
@@ -20,7 +20,7 @@ pub(super) enum Step {
     /// Changes something on this host. Its result is reported.
     Host(HostStep),
     /// Reports something to the cluster; changes nothing on the host.
-    Notify(Report),
+    SendReport(Report),
 }
 
 /// Action on this host.
@@ -34,10 +34,10 @@ pub(super) enum HostStep {
 }
 
 /// Returns the steps for a volume that this node owns. The next pass plans the subsequent steps.
-pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual: Actual) -> Vec<Step> {
+pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual: ObservedState) -> Vec<Step> {
     match (&record.stage, actual.volume) {
         (Stage::Deleting | Stage::Failed { .. }, Some(_)) => return vec![Step::Host(HostStep::Destroy)],
-        (Stage::Deleting, None) => return vec![Step::Notify(Report::Gone)],
+        (Stage::Deleting, None) => return vec![Step::SendReport(Report::Gone)],
         (Stage::Failed { .. }, None) => return Vec::new(),
         (Stage::Pending | Stage::Ready, _) => {}
     }
@@ -61,12 +61,12 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
             failure_reports(record, snapshots, MISSING_VOLUME_MESSAGE)
                 .into_iter()
                 .chain(removal_reports)
-                .map(Step::Notify)
+                .map(Step::SendReport)
                 .collect()
         }
         // `AfterOtherWork` means that the volume is usable, and that the plan's steps wait for the work that this
         // module adds: reporting the creation, and resizing. The steps of `BeforeOtherWork` run first.
-        Plan::AfterOtherWork(_) if !is_created => vec![Step::Notify(Report::Ready)],
+        Plan::AfterOtherWork(_) if !is_created => vec![Step::SendReport(Report::Ready)],
         Plan::AfterOtherWork(_) if !actual.is_size_applied => vec![Step::Host(HostStep::Resize(record.size()))],
         Plan::BeforeOtherWork(steps) | Plan::AfterOtherWork(steps) => {
             steps.into_iter().map(HostStep::Volume).map(Step::Host).collect()
@@ -77,7 +77,7 @@ pub(super) fn plan(record: &CustomVolume, snapshots: &[SnapshotRequest], actual:
 /// Whether a volume may have work, judging only from the cluster state.
 pub(super) fn has_work(record: &CustomVolume, snapshots: &[SnapshotRequest], is_size_applied: bool) -> bool {
     let volume = Some(FoundVolume { epoch: record.epoch, is_complete: true });
-    !plan(record, snapshots, Actual { volume, is_size_applied }).is_empty()
+    !plan(record, snapshots, ObservedState { volume, is_size_applied }).is_empty()
 }
 
 /// Returns the reports that fail the pending creation, job and snapshots of an unusable volume. A volume that is being
@@ -124,9 +124,9 @@ mod tests {
 
     const SNAPSHOT_1: SnapshotId = SnapshotId(Uuid::from_u128(1));
     const SNAPSHOT_2: SnapshotId = SnapshotId(Uuid::from_u128(2));
-    const PRESENT: Actual =
-        Actual { volume: Some(FoundVolume { epoch: Epoch(1), is_complete: true }), is_size_applied: true };
-    const ABSENT: Actual = Actual { volume: None, ..PRESENT };
+    const PRESENT: ObservedState =
+        ObservedState { volume: Some(FoundVolume { epoch: Epoch(1), is_complete: true }), is_size_applied: true };
+    const ABSENT: ObservedState = ObservedState { volume: None, ..PRESENT };
 
     fn volume_at_stage(stage: Stage) -> CustomVolume {
         CustomVolume { stage, ..testing::volume("default", "data") }
@@ -138,30 +138,30 @@ mod tests {
 
     #[test]
     fn a_volume_from_request_to_removal() {
-        let broken = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
+        let broken = ObservedState { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
         let host = |step| vec![Step::Host(step)];
         for (stage, actual, steps) in [
             (Stage::Pending, ABSENT, host(HostStep::Volume(VolumeStep::Create))),
             (Stage::Pending, broken, host(HostStep::Volume(VolumeStep::Create))),
-            (Stage::Pending, PRESENT, vec![Step::Notify(Report::Ready)]),
+            (Stage::Pending, PRESENT, vec![Step::SendReport(Report::Ready)]),
             (Stage::Ready, PRESENT, Vec::new()),
             // A missing volume may reappear when its disk does, so it is not created again.
             (Stage::Ready, ABSENT, Vec::new()),
-            (Stage::Ready, Actual { is_size_applied: false, ..PRESENT }, host(HostStep::Resize(None))),
+            (Stage::Ready, ObservedState { is_size_applied: false, ..PRESENT }, host(HostStep::Resize(None))),
             (failed(), broken, host(HostStep::Destroy)),
             (failed(), ABSENT, Vec::new()),
             (Stage::Deleting, PRESENT, host(HostStep::Destroy)),
-            (Stage::Deleting, ABSENT, vec![Step::Notify(Report::Gone)]),
+            (Stage::Deleting, ABSENT, vec![Step::SendReport(Report::Gone)]),
         ] {
             assert_eq!(plan(&volume_at_stage(stage.clone()), &[], actual), steps, "{stage:?} {actual:?}");
         }
     }
 
     #[test]
-    fn requests_come_in_order() {
+    fn snapshots_jobs_resizing_and_removals_are_planned_in_order() {
         let mut volume = volume_at_stage(Stage::Ready);
         volume.job = JobRecord { number: 3, work: Some(Work::Restore(SNAPSHOT_1)), failure: None };
-        let needs_resize = Actual { is_size_applied: false, ..PRESENT };
+        let needs_resize = ObservedState { is_size_applied: false, ..PRESENT };
         let requests = [SnapshotRequest::Remove(SNAPSHOT_1), SnapshotRequest::Take(SNAPSHOT_2)];
         assert_eq!(
             plan(&volume, &requests, needs_resize),
@@ -188,7 +188,7 @@ mod tests {
             Report::SnapshotFailed { snapshot: SNAPSHOT_2, reason: MISSING_VOLUME_MESSAGE.into() },
             Report::SnapshotRemoved(SNAPSHOT_1),
         ];
-        assert_eq!(plan(&volume, &requests, ABSENT), reported.map(Step::Notify));
+        assert_eq!(plan(&volume, &requests, ABSENT), reported.map(Step::SendReport));
         assert_eq!(
             failure_reports(&volume_at_stage(Stage::Pending), &[], "why"),
             [Report::Failed { reason: "why".into() }]
@@ -200,7 +200,7 @@ mod tests {
     fn an_interrupted_restore_is_repeated() {
         let mut volume = volume_at_stage(Stage::Ready);
         volume.job = JobRecord { number: 3, work: Some(Work::Restore(SNAPSHOT_1)), failure: None };
-        let incomplete = Actual { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
+        let incomplete = ObservedState { volume: Some(FoundVolume { epoch: Epoch(0), is_complete: false }), ..PRESENT };
         assert_eq!(plan(&volume, &[], incomplete), [Step::Host(HostStep::Volume(VolumeStep::RunJob(3)))]);
     }
 

@@ -14,7 +14,7 @@ use basalt_step::{Pass, StepError};
 use tokio::sync::Notify;
 
 use super::execute;
-use super::steps::{self, Actual, HostStep, Step};
+use super::steps::{self, HostStep, ObservedState, Step};
 use crate::volume::execute::defer_removals;
 use crate::volume::plan::{FoundVolume, SnapshotRequest, VolumeStep, snapshot_requests};
 use crate::{Agent, Context, tasks};
@@ -50,8 +50,10 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
         Ok(volume_on_disk) => volume_on_disk,
         Err(error) => return handle_unavailable_pool(ctx, &view, volume, &snapshots, error, may_retry).await,
     };
-    let actual =
-        Actual { volume: volume_on_disk, is_size_applied: agent.custom_volumes.applied_sizes.is_applied(volume) };
+    let actual = ObservedState {
+        volume: volume_on_disk,
+        is_size_applied: agent.custom_volumes.applied_sizes.is_applied(volume),
+    };
     let steps = steps::plan(volume, &snapshots, actual);
     if steps.is_empty() {
         return Pass::Done;
@@ -59,7 +61,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: VolumeId, may_retry: bool) -> Pa
     let mut removal_error = None;
     for step in steps {
         let report = match step {
-            Step::Notify(report) => Some(report),
+            Step::SendReport(report) => Some(report),
             Step::Host(step) => match run_step(agent, &view, volume, step, may_retry).await {
                 Ok(report) => report,
                 Err(StepError::Superseded) => return Pass::Again,

@@ -102,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    fn of(source: &std::path::Path, required: bool) -> Mount {
+    fn mount_of(source: &std::path::Path, required: bool) -> Mount {
         let source = source.to_str().unwrap().to_owned();
         Mount { source, path: "/mnt".into(), readonly: true, options: MountOptions::default(), required }
     }
@@ -111,21 +111,21 @@ mod tests {
     fn only_a_required_source_must_exist() {
         let directory = tempfile::tempdir().unwrap();
         let missing = directory.path().join("missing");
-        assert_eq!(build_mount("data", &of(&missing, false), None).unwrap(), None);
-        assert!(build_mount("data", &of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
-        assert!(build_mount("data", &of(directory.path(), false), None).unwrap().is_some());
+        assert_eq!(build_mount("data", &mount_of(&missing, false), None).unwrap(), None);
+        assert!(build_mount("data", &mount_of(&missing, true), None).unwrap().is_some(), "the engine refuses it");
+        assert!(build_mount("data", &mount_of(directory.path(), false), None).unwrap().is_some());
         let file = directory.path().join("file");
         std::fs::write(&file, "").unwrap();
-        assert_eq!(build_mount("data", &of(&file.join("below"), false), None).unwrap(), None);
+        assert_eq!(build_mount("data", &mount_of(&file.join("below"), false), None).unwrap(), None);
     }
 
     #[test]
-    fn only_directories_are_not_disks_of_virtual_machines() {
+    fn a_file_becomes_a_drive_only_as_a_device_of_the_instance() {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("disk.raw");
         std::fs::write(&image, "").unwrap();
         let as_drive =
-            |source: &std::path::Path, is_instance_device| mount_as_drive(&of(source, true), is_instance_device);
+            |source: &std::path::Path, is_instance_device| mount_as_drive(&mount_of(source, true), is_instance_device);
         let drive = Drive { source: image.to_str().unwrap().into(), readonly: true, required: true };
         assert_eq!(as_drive(&image, true), Some(drive));
         assert_eq!((as_drive(&image, false), as_drive(directory.path(), true)), (None, None));

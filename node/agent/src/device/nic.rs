@@ -48,7 +48,7 @@ pub(crate) fn assign_guest_names(
             .instance
             .spec
             .config
-            .get(&keys::guest_name_key(device))
+            .get(&keys::guest_interface_name_key(device))
             .filter(|name| !is_taken(&names, name));
         if let Some(previous_name) = previous_name
             && !names.contains_key(device)
@@ -61,7 +61,7 @@ pub(crate) fn assign_guest_names(
             let free_name = (0..).map(|n| format!("eth{n}")).find(|name| !is_taken(&names, name)).unwrap_or_default();
             // Virtual machines name their interfaces themselves.
             if volatile_changes.instance.spec.kind == Kind::Container {
-                volatile_changes.set(&keys::guest_name_key(device), free_name.clone());
+                volatile_changes.set(&keys::guest_interface_name_key(device), free_name.clone());
             }
             names.insert(device.clone(), free_name);
         }
@@ -74,7 +74,7 @@ pub(crate) fn assign_guest_names(
 /// generates a different name for the other interface. Returns the removed devices, each with the reason.
 pub(super) fn remove_name_conflicts(devices: &mut Vec<(String, Device)>, instance: &Instance) -> MissingDevices {
     let generated_name = |(device, parsed_device): &(String, Device)| {
-        let name = instance.spec.config.get(&keys::guest_name_key(device))?;
+        let name = instance.spec.config.get(&keys::guest_interface_name_key(device))?;
         parsed_device.nic().filter(|nic| nic.name.is_none()).map(|_| (name.clone(), device.clone()))
     };
     let devices_by_generated_name: BTreeMap<String, String> = devices.iter().filter_map(generated_name).collect();
@@ -139,7 +139,7 @@ pub(super) async fn build(
     };
     let host_name = host_interface_name(instance.id, name);
     if nic.parent.has_host_peer() {
-        volatile_changes.get_or_generate(&keys::host_name_key(name), || host_name.clone());
+        volatile_changes.get_or_generate(&keys::host_interface_name_key(name), || host_name.clone());
     }
     let mtu = nic.mtu.or(network_mtu).or_else(|| vm_mtu(view, instance, nic, &host_name));
     Ok(Nic { device: name.to_owned(), name: name_in_guest, host_interface_name: host_name, attachment, mac, mtu })

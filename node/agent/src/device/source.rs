@@ -66,7 +66,7 @@ fn required_parent(nic: &Nic) -> Option<(&'static str, &str)> {
         Parent::Bridge(bridge) => Some(("bridge", bridge.as_str())),
         // A VLAN interface is created on demand, so only its parent must exist.
         Parent::Ipvlan(Ipvlan { host_interface: link, .. }) | Parent::Macvlan(link) => {
-            Some(("interface", nic.shared_vlan().map_or(link.as_str(), |(_, parent, _)| parent)))
+            Some(("interface", nic.host_vlan_interface().map_or(link.as_str(), |(_, parent, _)| parent)))
         }
         Parent::Physical(interface) => Some(("interface", interface.as_str())),
         Parent::Routed(routed) => Some(("interface", routed.parent.as_ref()?)),

@@ -326,7 +326,7 @@ impl OpenFile for GuestFile {
 
     /// Whether the file can be replaced by a new one without loss: it has one name, no extended attributes, and an
     /// owner that the guest's root may act as.
-    async fn is_plain(&self) -> bool {
+    async fn has_no_links_or_xattrs(&self) -> bool {
         let file = Arc::clone(&self.file);
         let root = Arc::clone(&self.root);
         let examine = move || {

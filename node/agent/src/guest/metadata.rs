@@ -29,15 +29,15 @@ const MAX_METADATA_BYTES: u64 = 1 << 20;
 
 /// Access to image metadata and templates, through the pools.
 #[derive(Debug)]
-pub struct NodeMetadata {
+pub struct VolumeMetadataFiles {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    /// Directory of the volume, if the caller has already opened the volume. If this field is set, the `NodeMetadata`
+    /// Directory of the volume, if the caller has already opened the volume. If this field is set, the `VolumeMetadataFiles`
     /// must only be used for the instance with that volume.
     pub opened_directory: Option<PathBuf>,
 }
 
-impl NodeMetadata {
+impl VolumeMetadataFiles {
     async fn open_volume_directory(&self, id: InstanceId) -> Result<(PathBuf, PoolName), PortError> {
         let view = self.cluster.view();
         let instance = view.instances.get(&id).ok_or_else(|| PortError::NotFound("Instance".into()))?;
@@ -74,7 +74,7 @@ impl NodeMetadata {
     }
 }
 
-impl NodeMetadata {
+impl VolumeMetadataFiles {
     /// Reads a small file that the agent keeps in the volume's directory, beside the root; `None` if it does not exist.
     pub(crate) async fn read_side_file(
         &self,
@@ -99,7 +99,7 @@ impl NodeMetadata {
     }
 }
 
-impl NodeMetadata {
+impl VolumeMetadataFiles {
     /// Replaces the rendered templates that a VM's guest agent installs, keyed by template name. A copy of the
     /// metadata, which gives the destination of each, is stored beside them.
     pub(crate) async fn store_rendered_templates(
@@ -142,7 +142,7 @@ fn template_path(name: &str) -> Result<PathBuf, PortError> {
 }
 
 #[async_trait]
-impl ImageParts for NodeMetadata {
+impl ImageParts for VolumeMetadataFiles {
     async fn metadata(&self, id: InstanceId) -> Result<ImageMetadata, PortError> {
         let Some(text) = self.read_side_file(id, METADATA_FILE).await? else { return Ok(ImageMetadata::default()) };
         let unreadable_error = |reason: String| PortError::Conflict(format!("metadata.yaml cannot be read: {reason}"));

@@ -54,7 +54,7 @@ async fn wait_for_relevant_change(cluster: &dyn Cluster, old_view: &StateView) {
     let replication_inputs = |view: &StateView| {
         let images: Vec<_> = view.images.values().map(|i| (i.fingerprint.clone(), i.holders.clone())).collect();
         let members: Vec<_> = view.members.keys().filter(|node| view.is_online(**node)).copied().collect();
-        (images, members, view.image_replicas())
+        (images, members, view.wanted_image_copies())
     };
     let old_inputs = replication_inputs(old_view);
     let mut version = old_view.version;
@@ -73,7 +73,7 @@ async fn wait_for_relevant_change(cluster: &dyn Cluster, old_view: &StateView) {
 /// Returns the images that `member` must get a copy of.
 fn images_to_fetch(view: &StateView, member: NodeId) -> Vec<Image> {
     let online_members: Vec<NodeId> = view.members.keys().copied().filter(|node| view.is_online(*node)).collect();
-    let replica_count = view.image_replicas().min(online_members.len());
+    let replica_count = view.wanted_image_copies().min(online_members.len());
     let must_fetch = |image: &&Image| {
         let holder_count = online_members.iter().filter(|node| image.holders.contains(node)).count();
         let mut candidates: Vec<NodeId> =
@@ -126,18 +126,18 @@ mod tests {
     }
 
     /// Returns how many members would fetch a copy now.
-    fn fetching(state: &ClusterState) -> usize {
+    fn count_fetching_members(state: &ClusterState) -> usize {
         let view = StateView::new(Version(1), Arc::new(state.clone()));
         state.members.keys().filter(|member| !images_to_fetch(&view, **member).is_empty()).count()
     }
 
     #[test]
-    fn just_as_many_as_are_missing() {
-        assert_eq!(fetching(&state(5, &[2], None)), 2);
-        assert_eq!(fetching(&state(5, &[1, 2, 3], None)), 0);
-        assert_eq!(fetching(&state(5, &[2], Some("-1"))), 4);
-        assert_eq!(fetching(&state(5, &[2], Some("1"))), 0);
-        assert_eq!(fetching(&state(2, &[2], None)), 1, "no more than there are members");
+    fn one_member_fetches_each_missing_copy() {
+        assert_eq!(count_fetching_members(&state(5, &[2], None)), 2);
+        assert_eq!(count_fetching_members(&state(5, &[1, 2, 3], None)), 0);
+        assert_eq!(count_fetching_members(&state(5, &[2], Some("-1"))), 4);
+        assert_eq!(count_fetching_members(&state(5, &[2], Some("1"))), 0);
+        assert_eq!(count_fetching_members(&state(2, &[2], None)), 1, "no more than there are members");
     }
 
     #[test]
@@ -151,11 +151,11 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_that_is_gone_counts_for_nothing() {
+    fn an_offline_holder_is_not_counted() {
         let mut state = state(4, &[1, 2, 3], None);
         let mut lost = state.members.get(&NodeId(1)).unwrap().clone();
         lost.health = Health::Offline { since: Timestamp(1) };
         state.members.insert(NodeId(1), lost);
-        assert_eq!(fetching(&state), 1);
+        assert_eq!(count_fetching_members(&state), 1);
     }
 }

@@ -297,7 +297,7 @@ async fn propose_message(
             // A job always leaves the guest stopped.
             let is_running = false;
             // Record in the cluster state whether the instance has saved memory.
-            memory::record_presence(ctx, view, desired, is_running).await;
+            memory::record_saved_memory_presence(ctx, view, desired, is_running).await;
             let status = Status { phase: Phase::Stopped, is_created: true, problems: Vec::new() };
             Command::Instance(InstanceCommand::Report { id, report: build_report(ctx, desired, *request, status) })
         }
@@ -315,11 +315,11 @@ async fn propose_message(
         }
         // The instance has been destroyed on this host, so the cluster can remove its record.
         Message::Forget => Command::Instance(InstanceCommand::Forget { id, epoch }),
-        Message::Report { phase, made: is_created, reason } => {
+        Message::Report { phase, is_root_created: is_created, reason } => {
             if let Some(problem) = reason {
                 tracing::info!(instance = %desired.id, why = problem.text, ?phase, "reporting a problem");
             }
-            memory::record_presence(ctx, view, desired, phase.is_running_or_frozen()).await;
+            memory::record_saved_memory_presence(ctx, view, desired, phase.is_running_or_frozen()).await;
             let status = Status { phase: *phase, is_created: *is_created, problems: reason.iter().cloned().collect() };
             Command::Instance(InstanceCommand::Report {
                 id,

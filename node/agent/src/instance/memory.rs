@@ -193,7 +193,7 @@ pub(super) async fn delete_unless_resumable(
 /// Records in an instance's configuration whether it has saved memory. Called before the instance is reported as
 /// running or stopped. A failure is only logged, because its only effect is that clients show wrong information until
 /// the next report.
-pub(super) async fn record_presence(ctx: &Context, view: &StateView, desired: &Desired, is_running: bool) {
+pub(super) async fn record_saved_memory_presence(ctx: &Context, view: &StateView, desired: &Desired, is_running: bool) {
     let vm = view.instances.get(&desired.id).filter(|instance| instance.spec.kind == Kind::VirtualMachine);
     let Some(instance) = vm else { return };
     let name_on_disk = if is_running { Ok(None) } else { find_saved_memory(ctx, view, instance).await };

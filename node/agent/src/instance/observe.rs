@@ -6,7 +6,7 @@ use basalt_driver::GuestStatus;
 use basalt_model::instance::{Instance, Intent};
 use basalt_model::{Epoch, InstanceId, PoolName, VolumeId};
 use basalt_step::StepError;
-use basalt_storage::{Owner, Store};
+use basalt_storage::{Store, VolumePurpose};
 
 use super::plan::Actual;
 use crate::Context;
@@ -38,10 +38,12 @@ pub(crate) async fn list_host_inventory(ctx: &Context) -> HostInventory {
                     match volume.belongs_to {
                         // A custom volume that a move has left behind may have no stamp, and the pool then reports it
                         // as the root volume of an instance. The replicated state shows which kind it really is.
-                        Owner::Instance(id) if !view.volumes.contains_key(&volume.id) => {
+                        VolumePurpose::Instance(id) if !view.volumes.contains_key(&volume.id) => {
                             inventory.instances.extend([id])
                         }
-                        Owner::Instance(_) | Owner::Custom => inventory.volumes.extend([(volume.id, name.clone())]),
+                        VolumePurpose::Instance(_) | VolumePurpose::Custom => {
+                            inventory.volumes.extend([(volume.id, name.clone())])
+                        }
                     }
                 }
             }

@@ -141,7 +141,7 @@ pub enum Message {
     Report {
         phase: Phase,
         /// Whether the instance's root volume has been created.
-        made: bool,
+        is_root_created: bool,
         reason: Option<Problem>,
     },
 }
@@ -221,8 +221,12 @@ fn plan_volume_and_guest(desired: &Desired, actual: &Actual) -> Vec<Step> {
         Plan::Unusable(_) if has_failed => plan_without_volume(desired),
         Plan::Unusable(reason) => {
             vec![
-                Message::Report { phase: Phase::Failed, made: was_created, reason: Some(Problem::other(reason)) }
-                    .into(),
+                Message::Report {
+                    phase: Phase::Failed,
+                    is_root_created: was_created,
+                    reason: Some(Problem::other(reason)),
+                }
+                .into(),
             ]
         }
         Plan::BeforeOtherWork(steps) => expand(steps),
@@ -295,7 +299,7 @@ fn plan_deletion(actual: &Actual) -> Vec<Step> {
 
 /// Returns the step that reports this phase, without a problem, for an instance whose root volume exists.
 fn report(phase: Phase) -> Step {
-    Message::Report { phase, made: true, reason: None }.into()
+    Message::Report { phase, is_root_created: true, reason: None }.into()
 }
 
 fn start_steps() -> Vec<Step> {
@@ -326,7 +330,7 @@ fn plan_pending_request(desired: &Desired, actual: &Actual) -> Vec<Step> {
         (Intent::Frozen, State::Running | State::Frozen) => vec![HostStep::Pause.into(), report(Phase::Frozen)],
         (Intent::Frozen, State::Stopped) => {
             let reason = Some(Problem::other("Instance is not running"));
-            vec![Message::Report { phase: Phase::Stopped, made: true, reason }.into()]
+            vec![Message::Report { phase: Phase::Stopped, is_root_created: true, reason }.into()]
         }
         (Intent::Deleted, _) => Vec::new(),
     }

@@ -35,7 +35,7 @@ pub(super) fn check(view: &ClusterState, instance: &Instance) -> Result<(), Step
     let mut pools = view.volume_disks(&instance.project, &instance.spec).into_iter().map(|(_, disk)| disk.pool);
     let is_microvm = instance.spec.kind == Kind::VirtualMachine && microvm::is_microvm(&config);
     if is_microvm && (view.is_shared_volume(instance.id) || pools.any(|pool| view.is_shared_pool(&pool))) {
-        return Err(StepError::Refused(format!("a microVM has no disks in shared pools: {}", microvm::REMEDY)));
+        return Err(StepError::Refused(format!("a microVM has no disks in shared pools: {}", microvm::USE_QEMU_HINT)));
     }
     let announcement = instance.placement.owner().and_then(|(owner, _)| Some(&view.members.get(&owner)?.announced));
     let host = HostCapabilities {
@@ -60,7 +60,10 @@ fn unmet_requirement(
     match kind {
         // A microVM has no firmware, so the other checks do not apply.
         Kind::VirtualMachine if microvm::is_microvm(config) => (!runs_microvms).then(|| {
-            format!("this member cannot run microVMs, which need working KVM and basalt-vmm: {}", microvm::REMEDY)
+            format!(
+                "this member cannot run microVMs, which need working KVM and basalt-vmm: {}",
+                microvm::USE_QEMU_HINT
+            )
         }),
         Kind::VirtualMachine if image_requires("secureboot", is_false) && SECURITY_SECUREBOOT.of(config) => {
             Some(format!("its image does not support secure boot: set {SECURITY_SECUREBOOT}=false"))

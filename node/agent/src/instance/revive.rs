@@ -21,7 +21,7 @@ pub(super) async fn restart_if_killed_while_paused(
         return None;
     }
     let guest = ctx.drivers.for_instance(instance)?.inspect(instance.id).await.ok()??;
-    if !has_ended_paused(desired, &guest) {
+    if !has_stopped_while_paused(desired, &guest) {
         return None;
     }
     // The start is not requested if the user has made a newer request, or if the instance was moved meanwhile.
@@ -37,7 +37,7 @@ pub(super) async fn restart_if_killed_while_paused(
 
 /// Whether a guest that was paused, or about to be, has stopped during the host's current boot and may be restarted.
 /// The module `autostart` handles the guests that stopped because the host rebooted.
-fn has_ended_paused(desired: &Desired, guest: &GuestStatus) -> bool {
+fn has_stopped_while_paused(desired: &Desired, guest: &GuestStatus) -> bool {
     let was_running = desired.last_report.as_ref().is_some_and(|last_report| last_report.phase.is_running_or_frozen());
     let is_paused = desired.run_request.intent == Intent::Frozen && was_running;
     is_paused && desired.may_autorestart && guest.state == State::Stopped && guest.started_in_this_boot
@@ -52,7 +52,7 @@ mod tests {
     use crate::instance::desired::for_instance;
 
     #[test]
-    fn a_paused_guest_that_had_to_end_starts_again() {
+    fn a_paused_guest_that_was_killed_starts_again() {
         let mut web = testing::instance("web");
         web.spec.config = testing::map(&[("replication.failover", "true")]);
         let epoch = Epoch(1);
@@ -78,7 +78,7 @@ mod tests {
             web.desired_run.intent = intent;
             let has_restart_budget = true;
             let desired = for_instance(&ClusterState::default(), &web, NodeId(1), has_restart_budget).unwrap();
-            has_ended_paused(&desired, &guest)
+            has_stopped_while_paused(&desired, &guest)
         };
         assert!(starts(Intent::Frozen, ended.clone()));
         assert!(!starts(Intent::Frozen, GuestStatus { state: State::Frozen, ..ended.clone() }), "it is still there");

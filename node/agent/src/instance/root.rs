@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_qemu_gets_layers_and_only_in_directories() {
+    fn only_qemu_vms_in_dir_pools_get_qcow2_layers() {
         let is_layered = |(kind, format): (PoolKind, &str), guest: Kind, engine: &str| {
             let pool = Pool { kind, config: map(&[("volume.block.type", format)]), ..testing::pool("p") };
             let mut state = ClusterState::default();

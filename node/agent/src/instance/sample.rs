@@ -312,7 +312,7 @@ async fn read_in_guest_state(
             return InGuestState::default();
         }
     };
-    let host_interface_names: BTreeMap<Mac, String> = host_names_by_mac(id, view);
+    let host_interface_names: BTreeMap<Mac, String> = host_interface_names_by_mac(id, view);
     let add_host_interface_name = |link: LiveInterface| {
         let host_interface_name = link.mac.and_then(|mac| host_interface_names.get(&mac).cloned()).unwrap_or_default();
         LiveInterface { host_interface_name, ..link }
@@ -325,7 +325,7 @@ async fn read_in_guest_state(
 }
 
 async fn list_namespace_interfaces(pid: u32) -> Vec<LiveInterface> {
-    match basalt_net::netns_addresses(pid).await {
+    match basalt_net::links_in_netns(pid).await {
         Ok(links) => links.into_iter().map(from_host_link).collect(),
         Err(error) => {
             tracing::debug!(pid, %error, "the guest's interfaces cannot be read");
@@ -386,7 +386,7 @@ fn to_live_disk(usage: DiskUsage) -> LiveDisk {
 }
 
 /// Maps the MAC address of each interface to the name of its host end.
-fn host_names_by_mac(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
+fn host_interface_names_by_mac(id: InstanceId, view: &basalt_model::StateView) -> BTreeMap<Mac, String> {
     let Some(instance) = view.instances.get(&id) else { return BTreeMap::new() };
     let mac_and_host_name = |(device, parsed_device): (String, Device)| {
         let mac = parsed_device.nic().filter(|nic| nic.parent.has_host_peer())?.mac;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use basalt_driver::{Drivers, InstanceDriver, State};
-use basalt_migration::lease::guard::{self, Presence};
+use basalt_migration::lease::guard::{self, GuardState};
 use basalt_model::command::FailoverCommand;
 use basalt_model::instance::{Config, Instance, StopMode};
 use basalt_model::keys::instance;
@@ -61,7 +61,7 @@ pub async fn suspend_failover(cluster: &dyn Cluster, shutdown: &Shutdown, state_
             cluster.view().instances_owned_by(cluster.raft_status().local_id).any(Instance::is_lease_guarded);
         // `Dismissed` means that no guard process was started, or that it was stopped on purpose. If no instance is
         // guarded either, the cluster has nothing to record, so there is no reason to wait for a majority.
-        let has_no_guard = !is_guarded && guard::process_state(state_dir).await == Presence::Dismissed;
+        let has_no_guard = !is_guarded && guard::process_state(state_dir).await == GuardState::Dismissed;
         has_no_guard || release_guarded_instances(cluster).await
     };
     if !matches!(tokio::time::timeout(RESPONSE_TIMEOUT, release).await, Ok(true)) {

@@ -76,7 +76,8 @@ pub(crate) async fn build(
     let GuestDevices { nics, mut disks, device_files, proxies, volumes, mut missing_devices } =
         device::build(ctx, view, instance, &mut volatile_changes, keeps_running).await?;
     check_missing_devices(&missing_devices, keeps_running)?;
-    let cloud_init_id = update_volatile_and_get_id(view, &config, desired, purpose, &mut volatile_changes);
+    let cloud_init_id =
+        update_volatile_keys_and_get_cloud_init_id(view, &config, desired, purpose, &mut volatile_changes);
     let mut limits = build_limits(&config, ctx, instance.id)?;
     let kind_settings = match instance.spec.kind {
         Kind::Container => KindSettings::Container(
@@ -176,7 +177,7 @@ fn resumes_from_memory(view: &StateView, instance: &Instance, desired: &Desired)
 }
 
 /// Returns the instance ID for cloud-init, and updates the volatile keys that change with this start or update.
-fn update_volatile_and_get_id(
+fn update_volatile_keys_and_get_cloud_init_id(
     view: &StateView,
     config: &Config,
     desired: &Desired,

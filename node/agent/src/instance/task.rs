@@ -85,7 +85,7 @@ async fn reconcile_once(agent: &Arc<Agent>, id: InstanceId, may_retry: bool) -> 
     // Expired snapshots stay while they are being sent to a standby copy.
     defer_removals(ctx, &view, id.into(), &mut desired_state.snapshot_requests);
     if let Some(instance) = instance
-        && let Some(outcome) = apply_lease(agent, &view, instance, &desired_state).await
+        && let Some(outcome) = enforce_failover_lease(agent, &view, instance, &desired_state).await
     {
         return outcome;
     }
@@ -227,7 +227,12 @@ fn semaphore_for_steps<'a>(agent: &'a Agent, root: Option<Volume<'_>>, steps: &[
 }
 
 /// Applies this member's failover lease to a guest. Returns `None` if its pass continues as usual.
-async fn apply_lease(agent: &Agent, view: &StateView, instance: &Instance, desired: &Desired) -> Option<Pass> {
+async fn enforce_failover_lease(
+    agent: &Agent,
+    view: &StateView,
+    instance: &Instance,
+    desired: &Desired,
+) -> Option<Pass> {
     match fencing::enforce_lease(&agent.migration_context, view, instance).await {
         LeaseVerdict::NoLeaseNeeded => None,
         LeaseVerdict::Leased => restart_if_killed_while_paused(&agent.ctx, instance, desired).await,
@@ -288,7 +293,7 @@ async fn observe_or_end_pass(
 /// generation, so that the planner reapplies the configuration and reports any failure.
 async fn repair_network(ctx: &Context, view: &StateView, instance: &Instance, guest: Option<&mut GuestStatus>) {
     // The host's networking is left unchanged while guests run that the cluster does not know.
-    if ctx.networks.unknown_guests.require_none(ctx).await.is_err() {
+    if ctx.networks.unknown_guests.require_none_running(ctx).await.is_err() {
         return;
     }
     if let Err(error) = ctx.networks.confine_instance(ctx, view, instance).await

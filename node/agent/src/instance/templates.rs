@@ -42,7 +42,7 @@ use minijinja::{Environment, Value, context};
 
 use crate::Context;
 use crate::guest::files::NodeFiles;
-use crate::guest::metadata::{NodeMetadata, RENDERED_DIRECTORY};
+use crate::guest::metadata::{RENDERED_DIRECTORY, VolumeMetadataFiles};
 
 /// Maximum number of steps of one template.
 const MAX_RENDER_STEPS: u64 = 200_000;
@@ -63,8 +63,11 @@ pub(super) async fn render(
     };
     let volume_directory = volume_directory.map(Path::to_owned);
     // Reads the image metadata, the templates and the side files in the root volume.
-    let volume_files =
-        NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: volume_directory };
+    let volume_files = VolumeMetadataFiles {
+        cluster: ctx.cluster.clone(),
+        pools: ctx.pools.clone(),
+        opened_directory: volume_directory,
+    };
     let metadata = volume_files.metadata(instance.id).await.map_err(|e| e.to_string())?;
     if metadata.templates.is_empty() {
         clear_requested_trigger(ctx, instance).await;
@@ -148,7 +151,8 @@ pub(super) async fn render(
 
 /// Records that this start's files were delivered, so that the next start does not count as a creation, copy or rename.
 pub(super) async fn record_delivery(ctx: &Context, instance: &Instance) -> Result<(), String> {
-    let volume_files = NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: None };
+    let volume_files =
+        VolumeMetadataFiles { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: None };
     let id = instance.id;
     let name = instance.name.to_string().into_bytes();
     if volume_files.read_side_file(id, LAST_NAME_FILE).await.map_err(|e| e.to_string())?.as_ref() != Some(&name) {
@@ -288,7 +292,7 @@ async fn write(
 }
 
 /// Access to the side file that identifies a first start.
-impl NodeMetadata {
+impl VolumeMetadataFiles {
     /// Returns the instance that last completed its first start on this volume.
     async fn read_first_started_instance(&self, id: InstanceId) -> Result<Option<InstanceId>, PortError> {
         let text = self.read_side_file(id, FIRST_START_FILE).await?;

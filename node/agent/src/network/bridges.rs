@@ -168,7 +168,7 @@ impl Networks {
     ) -> Result<(), String> {
         for (_, device) in view.parsed_devices(&instance.project, &instance.spec) {
             let Some(nic) = device.nic() else { continue };
-            if let Some((vlan_interface, parent, vlan_id)) = nic.shared_vlan() {
+            if let Some((vlan_interface, parent, vlan_id)) = nic.host_vlan_interface() {
                 self.ensure_vlan_interface(vlan_interface, parent, vlan_id).await?;
             }
             let Some(network) = view.network_of_nic(&instance.project, nic) else {

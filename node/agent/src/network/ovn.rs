@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_say_whose_they_are() {
+    fn the_instance_id_is_parsed_from_a_port_name() {
         let id: InstanceId = "11111111-1111-4111-8111-111111111111".parse().unwrap();
         let name = basalt_model::network::port_name(7, id, "eth-0");
         assert_eq!(instance_of_port(&name), Some(id));

@@ -149,7 +149,7 @@ fn rules_for_instance(view: &ClusterState, instance: &Instance) -> Result<Vec<Ru
         // The NAT target is the instance's address to which the proxy forwards, with its directly reachable subnet.
         let nat_target = nat::target(view, &instance.project, &devices, proxy);
         let nat_target = nat_target.map_err(|problem| StepError::Refused(format!("device {name}: {problem}")))?;
-        let Some(nat::Target { ip, subnet }) = nat_target else { continue };
+        let Some(nat::NatDestination { ip, subnet }) = nat_target else { continue };
         // `guest_subnet` holds the addresses that reach the guest without being routed by this host.
         let make_rule = |forward| (name.clone(), Translation { forward, guest_subnet: subnet });
         rules.extend(proxy_forwards(proxy, ip).into_iter().map(make_rule));

@@ -67,13 +67,13 @@ impl UnknownGuests {
 
     /// Checks for unknown guests, records the result, and returns whether a pass over the networks may begin.
     pub(crate) async fn check_and_allow_pass(&self, ctx: &Context) -> bool {
-        let is_allowed = self.require_none(ctx).await.is_ok();
+        let is_allowed = self.require_none_running(ctx).await.is_ok();
         self.are_passes_suspended.store(!is_allowed, Ordering::Relaxed);
         is_allowed
     }
 
     /// Refuses a change of the host's networking while unknown guests run.
-    pub(crate) async fn require_none(&self, ctx: &Context) -> Result<(), StepError> {
+    pub(crate) async fn require_none_running(&self, ctx: &Context) -> Result<(), StepError> {
         let mut cached_listing = self.listing.lock().await;
         let listing = match cached_listing.take() {
             Some(listing) if !listing.is_outdated(ctx.cluster.view().version) => listing,

@@ -78,7 +78,11 @@ impl Attempts {
     /// Keeps only the copies on the members with the fewest failed attempts. The attempts are counted in whole
     /// multiples of `ATTEMPTS_PER_MEMBER`, so that a member is tried that often before another one is preferred.
     /// `copies` lists, for each instance, the members that have a standby copy, each with the copy's age in seconds.
-    pub(super) fn drop_failing_copies(&mut self, copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>, now: Instant) {
+    pub(super) fn keep_copies_with_fewest_failures(
+        &mut self,
+        copies: &mut BTreeMap<InstanceId, Vec<(NodeId, u64)>>,
+        now: Instant,
+    ) {
         self.by_instance.retain(|_, attempts| now.duration_since(attempts.last_attempt_at) < RETENTION);
         for (id, attempts) in &self.by_instance {
             let Some(candidates) = copies.get_mut(id) else { continue };
@@ -140,7 +144,7 @@ mod tests {
         let [new, old] = [1, 2].map(NodeId);
         let chosen = |attempts: &mut Attempts| {
             let mut copies = BTreeMap::from([(WEB, vec![(new, 5), (old, 60)])]);
-            attempts.drop_failing_copies(&mut copies, now);
+            attempts.keep_copies_with_fewest_failures(&mut copies, now);
             copies[&WEB].iter().map(|(node, _)| *node).collect::<Vec<_>>()
         };
         for _ in 0..ATTEMPTS_PER_MEMBER {

@@ -12,7 +12,7 @@ use basalt_model::{ClusterState, InstanceId, NodeId};
 /// copy's age in seconds. Returns a warning message if the last copy was removed.
 ///
 /// Nothing is removed if the owner is fenced: by fencing it, an operator consents to a failover from a copy of any age.
-pub(super) fn remove(
+pub(super) fn remove_outdated(
     view: &ClusterState,
     instance: &Instance,
     silence: Duration,
@@ -53,7 +53,7 @@ mod tests {
         // Returns the number of copies that remain, and whether there is a warning.
         let usable = |state: &ClusterState, ages: &[u64]| {
             let mut copies = BTreeMap::from([(web.id, ages.iter().map(|age| (NodeId(2), *age)).collect())]);
-            let reason = remove(state, &web, Duration::from_secs(600), &mut copies);
+            let reason = remove_outdated(state, &web, Duration::from_secs(600), &mut copies);
             (copies[&web.id].len(), reason.is_some_and(|reason| reason.contains("`basalt cluster fence node1`")))
         };
         assert_eq!(usable(&state, &[690, 691]), (1, false), "nothing was written during the silence");

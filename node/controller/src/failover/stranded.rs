@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::instance::{Instance, Placement};
 use basalt_model::member::Health;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{ClusterState, Timestamp};
 
 use crate::standby::without_numbers;
@@ -14,22 +14,22 @@ use crate::standby::without_numbers;
 /// hosts reboot within this time, so an ordinary reboot raises no warning.
 const WARNING_DELAY_SECS: u64 = 600;
 
-/// The messages of the warnings about stranded instances. The key, a `warning::Cause`, identifies a warning by its kind
+/// The messages of the warnings about stranded instances. The key, a `warning::WarningKey`, identifies a warning by its kind
 /// and its object.
-pub(super) type Stranded = BTreeMap<Cause, String>;
+pub(super) type StrandedWarnings = BTreeMap<WarningKey, String>;
 
 /// Returns the key that identifies the failover warning about an instance.
-pub(super) fn failover_cause(instance: &Instance) -> Cause {
+pub(super) fn failover_cause(instance: &Instance) -> WarningKey {
     let kind = Kind::Failover;
     let project = Some(instance.project.clone());
-    Cause { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
+    WarningKey { kind, project, entity: format!("/1.0/instances/{}", instance.name), node: None }
 }
 
 /// Returns warnings about the unguarded instances of offline members. The lease guard does not kill an unguarded
 /// instance when the owner's lease ends, so the instance may still run, and no other member can take it over until the
 /// owner is fenced. An instance is unguarded if it had no usable standby copy, or if the owner's agent was shut down
 /// cleanly, which releases its instances from the lease guard.
-pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> Stranded {
+pub(super) fn unguarded_warnings(view: &ClusterState, now: Timestamp) -> StrandedWarnings {
     let warning_for =
         |instance: &Instance| unguarded_message(view, instance, now).map(|why| (failover_cause(instance), why));
     let offline_members = view.members.values().filter(|member| member.health != Health::Online);
@@ -60,7 +60,7 @@ fn unguarded_message(view: &ClusterState, instance: &Instance, now: Timestamp) -
 }
 
 /// Keeps the message of the existing warning if only numbers differ, such as free memory, to avoid needless updates.
-pub(super) fn keep_existing_message(view: &ClusterState, cause: &Cause, message: &mut String) {
+pub(super) fn keep_message_if_only_numbers_differ(view: &ClusterState, cause: &WarningKey, message: &mut String) {
     let existing_message =
         view.warnings.values().find(|warning| warning.cause == *cause).map(|warning| &warning.message);
     if let Some(existing_message) = existing_message.filter(|text| without_numbers(text).eq(without_numbers(message))) {

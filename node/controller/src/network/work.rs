@@ -1,12 +1,12 @@
 //! Synchronizes OVN's northbound database with the replicated state during one leadership, and reports the problems
-//! that it finds. The problems (`Findings`) are warning messages, indexed by their `Cause`: the kind of the problem and
+//! that it finds. The problems (`WarningMessages`) are warning messages, indexed by their `WarningKey`: the kind of the problem and
 //! the API path of the affected object, which is `/1.0` for the cluster as a whole.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use basalt_model::network::NetworkKind;
-use basalt_model::warning::{Cause, Kind};
+use basalt_model::warning::{Kind, WarningKey};
 use basalt_model::{ClusterState, StateView};
 use basalt_ovn::Error;
 use basalt_ovn::diff::Fault;
@@ -16,7 +16,7 @@ use basalt_ovn::reconcile::{PassError, PassReport, Reconciler, RefusedTransactio
 use basalt_ovn::topology::DesiredRowsCache;
 use uuid::Uuid;
 
-use super::{ConnectionSettings, Dependencies, Findings, Refusals};
+use super::{ConnectionSettings, Dependencies, Refusals, WarningMessages};
 
 /// Minimum time between two transactions: changes in the meantime go into the next one.
 const BATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -79,7 +79,7 @@ impl NorthboundSynchronizer {
     /// reached the database.
     pub(super) async fn synchronize(&mut self, dependencies: &Dependencies, view: &StateView, term: u64) -> Duration {
         let started_at = Instant::now();
-        let mut problems = Findings::new();
+        let mut problems = WarningMessages::new();
         self.retry_now = false;
         let has_written = match self.reconcile(dependencies, view, term, &mut problems).await {
             Ok(report) => {
@@ -119,7 +119,7 @@ impl NorthboundSynchronizer {
         dependencies: &Dependencies,
         view: &StateView,
         term: u64,
-        problems: &mut Findings,
+        problems: &mut WarningMessages,
     ) -> Result<PassReport, PassError> {
         let Some(connection) = ConnectionSettings::from_state(view) else {
             self.open_database = None;
@@ -176,7 +176,7 @@ impl NorthboundSynchronizer {
         Ok(open_database.northbound.clone())
     }
 
-    fn record_pass_error(&mut self, error: &PassError, problems: &mut Findings) {
+    fn record_pass_error(&mut self, error: &PassError, problems: &mut WarningMessages) {
         match error {
             PassError::Conflict => {
                 tracing::debug!("the northbound database changed concurrently; trying again");
@@ -199,8 +199,8 @@ impl NorthboundSynchronizer {
     }
 }
 
-fn unreachable_cause() -> Cause {
-    Cause { kind: Kind::NorthboundUnreachable, project: None, entity: "/1.0".into(), node: None }
+fn unreachable_cause() -> WarningKey {
+    WarningKey { kind: Kind::NorthboundUnreachable, project: None, entity: "/1.0".into(), node: None }
 }
 
 fn update_metrics(dependencies: &Dependencies, report: &PassReport) {
@@ -222,7 +222,7 @@ fn update_metrics(dependencies: &Dependencies, report: &PassReport) {
 fn record_refusals(
     state: &ClusterState,
     refused_transaction: &RefusedTransaction,
-    problems: &mut Findings,
+    problems: &mut WarningMessages,
 ) -> Refusals {
     let mut refusals = Refusals::new();
     for unit in &refused_transaction.units {
@@ -232,7 +232,7 @@ fn record_refusals(
         let network = state.networks.values().find(|network| Some(network.ovn_number) == number);
         let entity = network.map_or_else(|| "/1.0".to_owned(), |network| format!("/1.0/networks/{}", network.name));
         let project = network.map(|network| network.project.clone()).filter(|project| !project.is_default());
-        let cause = Cause { kind: Kind::NetworkFailure, project, entity, node: None };
+        let cause = WarningKey { kind: Kind::NetworkFailure, project, entity, node: None };
         if problems.insert(cause, refused_transaction.error.to_string()).is_none() {
             tracing::warn!(unit, error = %refused_transaction.error, "the northbound database refused a network");
         }

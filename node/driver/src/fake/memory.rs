@@ -24,7 +24,7 @@ impl FakeHost {
 }
 
 /// Deletes the saved memory of a guest that is about to run. Returns whether there was any.
-pub(super) fn take(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
+pub(super) fn delete_if_saved(id: InstanceId, guest: &Guest) -> Result<bool, Error> {
     let Some(directory) = &guest.state_directory else { return Ok(false) };
     let file = directory.join(MEMORY_FILE);
     let existed = file.exists();

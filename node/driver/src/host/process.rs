@@ -28,7 +28,7 @@ pub struct Process {
 impl Process {
     /// The process that has `pid` now; `None` if there is none, or only a zombie.
     pub fn find(pid: u32) -> Option<Self> {
-        let stat = read(pid, "stat").ok()?;
+        let stat = read_proc_file(pid, "stat").ok()?;
         let (state, start_ticks) = parse_stat(&stat)?;
         (state != 'Z' && state != 'X').then_some(Process { pid, start_ticks })
     }
@@ -39,14 +39,14 @@ impl Process {
 
     /// Whether the process is in interruptible sleep (state `S`).
     pub fn is_sleeping(self) -> bool {
-        let stat = read(self.pid, "stat").unwrap_or_default();
+        let stat = read_proc_file(self.pid, "stat").unwrap_or_default();
         parse_stat(&stat) == Some(('S', self.start_ticks))
     }
 
     /// Whether the process has not called `execve` since it was forked, and so still runs the program of its parent.
     pub fn is_before_exec(self) -> bool {
         const PF_FORKNOEXEC: u32 = 0x40;
-        let stat = read(self.pid, "stat").unwrap_or_default();
+        let stat = read_proc_file(self.pid, "stat").unwrap_or_default();
         let flags = stat_fields(&stat).and_then(|mut fields| fields.nth(FLAGS_INDEX)?.parse::<u32>().ok());
         flags.is_some_and(|flags| flags & PF_FORKNOEXEC != 0) && self.is_alive()
     }
@@ -115,7 +115,7 @@ impl Process {
 
     /// Signals that the process handles, or blocks in order to read them: bit n-1 stands for signal n.
     pub fn handled_signals(self) -> u64 {
-        let status = read(self.pid, "status").unwrap_or_default();
+        let status = read_proc_file(self.pid, "status").unwrap_or_default();
         ["SigCgt:", "SigBlk:"].iter().fold(0, |mask, key| mask | signal_mask(&status, key))
     }
 
@@ -133,13 +133,13 @@ impl Process {
 
     /// The parent process.
     pub fn parent(self) -> Option<Process> {
-        let stat = read(self.pid, "stat").ok()?;
+        let stat = read_proc_file(self.pid, "stat").ok()?;
         stat_fields(&stat)?.nth(PARENT_PID_INDEX)?.parse().ok().and_then(Process::find)
     }
 
     /// Id of the process group.
     pub fn process_group_id(self) -> Option<u32> {
-        let stat = read(self.pid, "stat").ok()?;
+        let stat = read_proc_file(self.pid, "stat").ok()?;
         stat_fields(&stat)?.nth(PROCESS_GROUP_INDEX)?.parse().ok()
     }
 }
@@ -167,7 +167,7 @@ impl PidFd {
 
 /// Reads a file in `/proc/PID`. These files report a size of 0, so the buffer is allocated in advance: otherwise
 /// `read_to_string` would begin with tiny reads.
-fn read(pid: u32, file: &str) -> io::Result<String> {
+fn read_proc_file(pid: u32, file: &str) -> io::Result<String> {
     block_in_place(|| {
         let mut text = String::with_capacity(4096);
         std::fs::File::open(format!("/proc/{pid}/{file}"))?.take(u64::MAX).read_to_string(&mut text)?;
@@ -191,7 +191,7 @@ fn status_value<'a>(status: &'a str, key: &str) -> Option<&'a str> {
 }
 
 fn namespace_depth(pid: u32) -> usize {
-    let status = read(pid, "status").unwrap_or_default();
+    let status = read_proc_file(pid, "status").unwrap_or_default();
     status_value(&status, "NSpid:").map_or(0, |pids| pids.split_whitespace().count())
 }
 

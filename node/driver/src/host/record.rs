@@ -147,7 +147,7 @@ impl Directory {
     }
 
     /// Records the result of a start, or the start that an inspection has found.
-    pub fn write_run(&self, last_start: Option<Started>) -> io::Result<()> {
+    pub fn write_last_start(&self, last_start: Option<Started>) -> io::Result<()> {
         block_in_place(|| {
             // A start and an inspection of the same instance may write at once, so each has its own temporary file.
             let temporary_path = self.file(&format!("run.{:?}.next", std::thread::current().id()));
@@ -214,15 +214,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writers_replace_the_record_without_a_gap() {
+    fn concurrent_writers_replace_the_record_atomically() {
         let root = tempfile::tempdir().unwrap();
         let id = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         let directory = Directory::for_instance(root.path(), id);
         std::fs::create_dir(directory.path()).unwrap();
-        directory.write_run(None).unwrap();
+        directory.write_last_start(None).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..4 {
-                scope.spawn(|| (0..500).for_each(|_| directory.write_run(None).unwrap()));
+                scope.spawn(|| (0..500).for_each(|_| directory.write_last_start(None).unwrap()));
             }
             for _ in 0..2000 {
                 let record = std::fs::read(directory.file("run.json")).unwrap();
@@ -260,13 +260,13 @@ mod tests {
         assert!(!directory.is_starting().unwrap());
         directory.write_starting(None, Starting { start_number: 1, boot_id: "a".into() }).unwrap();
         assert!(directory.is_starting().unwrap());
-        directory.write_run(None).unwrap();
+        directory.write_last_start(None).unwrap();
         assert!(!directory.is_starting().unwrap());
         // The guest reboots itself. This counts as a start in progress, before and after `read_run` has consumed
         // `reboot.json`. The reboot scripts of earlier releases write the second of the two records below.
         let me = Process::find(std::process::id());
         let last = Started { start_number: 1, boot_id: "a".into(), monitor: me, init: me, started_at: Timestamp(5) };
-        directory.write_run(Some(last.clone())).unwrap();
+        directory.write_last_start(Some(last.clone())).unwrap();
         let starting = Starting { start_number: 1, boot_id: "a".into() };
         for record in [
             std::fs::read_to_string(directory.file("run.json")).unwrap(),

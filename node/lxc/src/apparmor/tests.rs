@@ -65,7 +65,7 @@ async fn the_profile_compiles_and_has_the_denials_of_lxc() {
     basalt_facility::require!(
         find_program("apparmor_parser").is_none().then(|| "apparmor is not installed".to_owned())
     );
-    assert_eq!(Support::with_parser(), Support::WithSharedProfile);
+    assert_eq!(Support::detect_given_parser(), Support::WithSharedProfile);
     HostRunner.run(load_profile_command().arg("--skip-kernel-load")).await.unwrap();
     let print = async |what: &str| {
         let parser = Invocation::new("apparmor_parser").args(["--skip-kernel-load", "--skip-cache", what]);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_of_the_host_interrupt_the_range() {
+    fn raw_idmap_entries_split_the_container_range() {
         let map = |text: &str| id_map_values(IdMap { base: 1_000_000, size: 65_536 }, &parse_host_ids(text).unwrap());
         assert_eq!(map(""), ["u 0 1000000 65536", "g 0 1000000 65536"]);
         let lines = [

@@ -18,13 +18,17 @@ pub(super) fn disk_entry(directory: &Path, guest: &GuestSpec, disk: &Disk) -> Re
     let propagation = disk.options.propagation.map(|mode| format!(",{mode}")).unwrap_or_default();
     let idmap_option = if is_shifted(guest, disk) { format!(",{IDMAP_OPTION}") } else { String::new() };
     let options = format!("rbind,create={entry_kind}{readonly_option}{propagation}{idmap_option}");
-    Ok(mount(&staged::mount_source(directory, disk)?, &resolve_guest_path(guest, &disk.device, path)?, &options))
+    Ok(format_mount_entry(
+        &staged::mount_source(directory, disk)?,
+        &resolve_guest_path(guest, &disk.device, path)?,
+        &options,
+    ))
 }
 
 /// The line for the device node at the host path `source`. It is a bind mount like that of a disk, and is hot-plugged
 /// in the same way.
 pub(super) fn file_entry(guest: &GuestSpec, source: &Path, file: &DeviceFile) -> Result<String, Error> {
-    Ok(mount(source, &resolve_guest_path(guest, &file.device, &file.path)?, "rbind,create=file"))
+    Ok(format_mount_entry(source, &resolve_guest_path(guest, &file.device, &file.path)?, "rbind,create=file"))
 }
 
 /// Resolves the symbolic links in the guest path of a device, as LXC requires. Refuses the guest's root directory, a
@@ -61,7 +65,7 @@ fn is_shifted(guest: &GuestSpec, disk: &Disk) -> bool {
 }
 
 /// Formats the value of an `lxc.mount.entry` line, in the syntax of fstab(5).
-pub(super) fn mount(source: &Path, guest_path: &str, options: &str) -> String {
+pub(super) fn format_mount_entry(source: &Path, guest_path: &str, options: &str) -> String {
     let source = escape_fstab_path(&source.to_string_lossy());
     let guest_path = escape_fstab_path(guest_path.trim_start_matches('/'));
     format!("{source} {guest_path} none {options} 0 0")

@@ -134,7 +134,7 @@ mod tests {
         )
     }
 
-    fn terms(suspects: &[&'static str]) -> ErrorExplanations {
+    fn explanations_with_suspects(suspects: &[&'static str]) -> ErrorExplanations {
         let known = [
             ("Failed to mount \"/srv/data\"", "device data: its source cannot be mounted at /data"),
             ("\"bst1\"", "device eth0: its interface cannot be set up"),
@@ -176,13 +176,14 @@ mod tests {
                 "LXC failed to setup mount entries",
             ),
         ] {
-            assert_eq!(explain_start_failure(&log(error), &terms(&[])).as_deref(), Some(reported));
+            assert_eq!(explain_start_failure(&log(error), &explanations_with_suspects(&[])).as_deref(), Some(reported));
         }
         let unknown = log("network - ../src/lxc/network.c:f:1 - Failed to parse mtu");
-        let reported = |suspects: &[&'static str]| explain_start_failure(&unknown, &terms(suspects)).unwrap();
+        let reported =
+            |suspects: &[&'static str]| explain_start_failure(&unknown, &explanations_with_suspects(suspects)).unwrap();
         assert_eq!(reported(&["raw.lxc"]), "LXC failed to parse mtu (raw.lxc may be the cause)");
         assert!(reported(&["raw.seccomp", "raw.lxc"]).ends_with(" (raw.seccomp or raw.lxc may be the cause)"));
-        assert_eq!(explain_start_failure("", &terms(&["raw.lxc"])), None);
+        assert_eq!(explain_start_failure("", &explanations_with_suspects(&["raw.lxc"])), None);
     }
 
     #[test]

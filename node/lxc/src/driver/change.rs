@@ -85,7 +85,7 @@ impl LxcDriver {
             new_parts.keep_start_only_settings(&old_parts);
         }
         errors.extend(self.change_limits(guest, &old_parts, &mut new_parts));
-        errors.extend(self.update_api_socket(guest).err());
+        errors.extend(self.update_guest_api_socket(guest).err());
         let (removed_devices, added_devices) = removed_and_added(&old_parts.devices, &new_parts.devices);
         let has_same_devices = removed_devices.is_empty() && added_devices.is_empty() && failures.is_empty();
         // If the change of a device fails, its old version is found by name and kept. The config of an earlier release

@@ -93,7 +93,7 @@ impl LxcDriver {
         }
         if wait_for_transition && init.is_some() && init != last_start.init {
             last_start.init = init;
-            directory.write_run(Some(last_start.clone())).map_err(step_error(id, "write the record"))?;
+            directory.write_last_start(Some(last_start.clone())).map_err(step_error(id, "write the record"))?;
         }
         Ok(GuestProcesses { last_start: Some(last_start), monitor, init })
     }
@@ -124,7 +124,9 @@ impl LxcDriver {
                 resolved_run.last_start = Some(self.new_start_record(start, Some(monitor), init_of(monitor)));
             }
         }
-        self.directory(id).write_run(resolved_run.last_start.clone()).map_err(step_error(id, "write the record"))?;
+        self.directory(id)
+            .write_last_start(resolved_run.last_start.clone())
+            .map_err(step_error(id, "write the record"))?;
         Ok(resolved_run)
     }
 

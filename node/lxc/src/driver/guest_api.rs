@@ -20,7 +20,7 @@ const SOCKET_NAME: &str = "sock";
 
 impl LxcDriver {
     /// Creates the directory, with or without the socket. A running container sees the change at once.
-    pub(super) fn update_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
+    pub(super) fn update_guest_api_socket(&self, guest: &GuestSpec) -> Result<(), Error> {
         block_in_place(|| {
             // The socket belongs to the container's root user. If that user has no id on the host, the socket belongs
             // to the host's root instead, and nobody in the container can connect.

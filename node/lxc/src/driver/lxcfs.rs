@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guest_gets_back_only_what_its_own_run_had() {
+    fn missing_mounts_are_ignored_for_another_init_process() {
         let temp = tempfile::tempdir().unwrap();
         let directory = Directory::for_instance(temp.path(), "00000000-0000-4000-8000-000000000001".parse().unwrap());
         std::fs::create_dir(directory.path()).unwrap();

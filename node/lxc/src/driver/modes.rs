@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_that_share_an_interface_have_one_mode() {
+    fn interfaces_on_one_parent_must_have_the_same_mode() {
         let interfaces_on = |link: &str, mode: &str| {
             ipvlan_interfaces(&format!(
                 "# device = nic\nlxc.net.0.type = ipvlan\nlxc.net.0.ipvlan.mode = {mode}\nlxc.net.0.link = {link}\n\

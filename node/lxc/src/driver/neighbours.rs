@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_answers_only_where_it_was_asked_to() {
+    fn proxy_entries_are_needed_only_with_l2proxy() {
         let routed = "lxc.net.0.type = veth\nlxc.net.0.veth.mode = router\nlxc.net.0.link = up0\n\
                       lxc.net.0.l2proxy = 1\nlxc.net.0.ipv4.address = 192.0.2.5/32\n\
                       lxc.net.0.ipv4.gateway = 169.254.0.1\nlxc.net.0.ipv6.address = 2001:db8::5/128\n";

@@ -192,7 +192,7 @@ impl LxcDriver {
             return Err(Error::StepFailed { id, action: "start", detail, source: None });
         }
         self.clean_up(&stamp, &processes).await?;
-        self.update_api_socket(guest)?;
+        self.update_guest_api_socket(guest)?;
         let directory = self.directory(id);
         let starting = Starting { start_number: guest.start_number, boot_id: self.boot_id.clone() };
         let mount_failures = staged::mount_all(directory.path(), guest).await;
@@ -235,7 +235,7 @@ impl LxcDriver {
             Some(init) => self.start_proxies(id, init, listeners).await,
             None => Ok(()),
         };
-        directory.write_run(start_record).map_err(step_error(id, "write the record"))?;
+        directory.write_last_start(start_record).map_err(step_error(id, "write the record"))?;
         if let Some(process) = monitor {
             self.watcher.watch(WatchTarget { id, process, init });
         }
@@ -280,7 +280,7 @@ impl LxcDriver {
     ) -> Result<(), Error> {
         let processes = GuestProcesses { monitor, ..GuestProcesses::default() };
         self.clean_up(stamp, &processes).await?;
-        self.directory(stamp.id).write_run(previous_start).map_err(step_error(stamp.id, "write the record"))
+        self.directory(stamp.id).write_last_start(previous_start).map_err(step_error(stamp.id, "write the record"))
     }
 
     /// Why the latest start failed, according to LXC's log.

@@ -10,7 +10,7 @@ use basalt_driver::host::step_error;
 use basalt_driver::{Error, GuestSpec, Limits};
 use basalt_model::InstanceId;
 use basalt_model::keys::instance::{LIMITS_CPU, LIMITS_MEMORY};
-use basalt_vm::agent::{Access, Keys, read_access, write_access};
+use basalt_vm::agent::{GuestApiSettings, Keys, read_guest_api_access, write_access};
 use basalt_vmm::protocol::{Request, Stage};
 
 use super::MicroDriver;
@@ -77,7 +77,7 @@ impl MicroDriver {
         let (removed_devices, changed_devices): (Vec<&str>, _) = current_hardware
             .changed_devices(desired_hardware)
             .into_iter()
-            .partition(|name| current_hardware.would_lose(name, desired_hardware));
+            .partition(|name| current_hardware.would_remove_device(name, desired_hardware));
         let mut deferred_changes: Vec<String> =
             changed_devices.into_iter().map(|name| format!("device {name}")).collect();
         deferred_changes
@@ -143,8 +143,9 @@ impl MicroDriver {
     async fn update_guest_api_access(&self, guest: &GuestSpec, record: &VmRecord) -> Result<(), Error> {
         let id = guest.id;
         let config_share = record.state_directory.join("config");
-        let api_access = Access::new(&Keys::load_for_driver(id, &record.state_directory)?, guest.has_guest_api);
-        if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
+        let api_access =
+            GuestApiSettings::new(&Keys::load_for_driver(id, &record.state_directory)?, guest.has_guest_api);
+        if read_guest_api_access(&config_share).is_none_or(|current_access| current_access == api_access) {
             return Ok(());
         }
         write_access(&config_share, &api_access)

@@ -69,7 +69,7 @@ impl MicroDriver {
             // The guest has never run: `Empty` has no kernel yet, and `Loaded` has only been loaded.
             (None, _) | (Some(_), Ok(Stage::Empty | Stage::Loaded)) => self.kill_guest(id).await?,
         }
-        directory.write_run(last_start.clone()).map_err(step_error(id, "write the record"))?;
+        directory.write_last_start(last_start.clone()).map_err(step_error(id, "write the record"))?;
         Ok(last_start)
     }
 

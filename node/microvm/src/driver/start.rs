@@ -192,7 +192,7 @@ impl MicroDriver {
             Ok(process) => process,
             Err(error) => {
                 self.kill_guest(id).await?;
-                directory.write_run(previous_start).map_err(step_error(id, "write the record"))?;
+                directory.write_last_start(previous_start).map_err(step_error(id, "write the record"))?;
                 return Err(error);
             }
         };
@@ -202,7 +202,7 @@ impl MicroDriver {
         };
         self.running_guests.supervise(id, process, saved_memory);
         directory
-            .write_run(Some(start_record(&directory, guest.start_number, &self.boot_id, process)))
+            .write_last_start(Some(start_record(&directory, guest.start_number, &self.boot_id, process)))
             .map_err(step_error(id, "write the record"))?;
         self.discover(id, true).await.map(drop)
     }

@@ -18,7 +18,7 @@ use basalt_driver::Event;
 use basalt_driver::host::process::Process;
 use basalt_model::InstanceId;
 use basalt_runtime::{BoxError, Task, error_chain, fs, spawn};
-use basalt_vm::agent::{cd, mark_templates_written, read_access, set_clock};
+use basalt_vm::agent::{cd, mark_templates_written, read_guest_api_access, set_clock};
 use basalt_vmm::protocol::{Notice, Request};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -106,7 +106,7 @@ async fn update_resumed_guest(host: &Host, id: InstanceId, process: Process) {
         set_clock(id, || host.guest_agent(id).ok()).await;
         // The guest agent has not reread its configuration share since the memory was saved.
         let api_access =
-            host.read_record(id).ok().and_then(|record| read_access(&record.state_directory.join("config")));
+            host.read_record(id).ok().and_then(|record| read_guest_api_access(&record.state_directory.join("config")));
         if let Some((agent, api_access)) = host.guest_agent(id).ok().zip(api_access)
             && let Err(error) = agent.set_access(&api_access).await
         {

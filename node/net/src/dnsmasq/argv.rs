@@ -306,13 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_the_user_are_a_file() {
+    fn raw_dnsmasq_is_passed_as_a_configuration_file() {
         let lines = text(&BridgeSpec { raw_dnsmasq: "no-resolv".into(), ..spec() });
         assert!(lines.starts_with("--conf-file=/s/lines\n"), "{lines}");
     }
 
     #[test]
-    fn a_bridge_that_spans_hosts_chooses_no_addresses() {
+    fn a_spanning_bridge_serves_only_static_leases() {
         let ipv6 = "fd00:1::1/64".parse().ok();
         let lines = text(&BridgeSpec { span: Some(crate::Span::default()), ipv6, ipv6_dhcp_stateful: true, ..spec() });
         let ranges: Vec<&str> = lines.lines().filter_map(|line| line.strip_prefix("--dhcp-range=")).collect();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_are_shown() {
+    fn dhcp_options_announce_dns_servers_and_routes() {
         let spec = BridgeSpec {
             ipv6: "fd00:1::1/64".parse().ok(),
             ipv6_dhcp_stateful: true,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{lease::Lease, search};
+use super::{lease::DhcpLease, search};
 use crate::{BridgeSpec, DnsName, HwAddr, StaticLease};
 
 /// The contents of the files that describe the DHCP clients.
@@ -22,7 +22,7 @@ pub(super) struct Hosts {
 impl Hosts {
     /// A fixed address is left out if it is outside the subnet or an earlier line has it; its client then gets a
     /// dynamic address.
-    pub(super) fn new(spec: &BridgeSpec, current_leases: &[Lease]) -> Self {
+    pub(super) fn new(spec: &BridgeSpec, current_leases: &[DhcpLease]) -> Self {
         let mut static_leases: Vec<&StaticLease> =
             spec.static_leases.iter().filter(|lease| lease.mac.is_unicast()).collect();
         static_leases.sort();

@@ -17,7 +17,7 @@ use crate::HwAddr;
 
 /// An address assigned by DHCP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lease {
+pub struct DhcpLease {
     pub address: IpAddr,
     /// The client's hardware address; `None` for IPv6 leases, which do not have it.
     pub mac: Option<HwAddr>,
@@ -27,7 +27,7 @@ pub struct Lease {
     pub expires: Option<SystemTime>,
 }
 
-pub(crate) fn parse(text: &str) -> Vec<Lease> {
+pub(crate) fn parse(text: &str) -> Vec<DhcpLease> {
     text.lines().filter_map(parse_line).collect()
 }
 
@@ -61,7 +61,7 @@ pub(super) fn without_names(text: &str, assigned_names: &BTreeSet<&str>) -> Stri
     text.split_inclusive('\n').map(strip_name).collect()
 }
 
-fn parse_line(line: &str) -> Option<Lease> {
+fn parse_line(line: &str) -> Option<DhcpLease> {
     let mut words = line.split(' ');
     let expires: u64 = words.next()?.parse().ok()?;
     let client = words.next()?;
@@ -73,7 +73,7 @@ fn parse_line(line: &str) -> Option<Lease> {
         IpAddr::V4(_) => client.parse().ok(),
         IpAddr::V6(_) => None,
     };
-    Some(Lease {
+    Some(DhcpLease {
         address,
         mac,
         hostname: (hostname != "*").then(|| hostname.to_owned()),
@@ -97,7 +97,7 @@ duid 00:01:00:01:2c:00:00:00:00:16:3e:00:00:01
         assert_eq!(leases.len(), 3);
         assert_eq!(
             leases[0],
-            Lease {
+            DhcpLease {
                 address: "10.1.2.9".parse().unwrap(),
                 mac: Some(HwAddr([0, 0x16, 0x3e, 0, 0, 2])),
                 hostname: Some("web".into()),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep};
 
-use super::lease::{self, Lease};
+use super::lease::{self, DhcpLease};
 use crate::state::StateDirectory;
 use crate::{Error, HwAddr};
 
@@ -49,7 +49,7 @@ pub(super) async fn release(
     }
 }
 
-fn releasable_lease(lease: &Lease, removed_clients: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
+fn releasable_lease(lease: &DhcpLease, removed_clients: &BTreeSet<HwAddr>) -> Option<(HwAddr, Ipv4Addr)> {
     match (lease.mac?, lease.address) {
         (mac, IpAddr::V4(address)) if removed_clients.contains(&mac) => Some((mac, address)),
         (_, IpAddr::V4(_) | IpAddr::V6(_)) => None,

@@ -140,9 +140,9 @@ impl Confiner {
         groups.update(policy, &self.resolver_ports);
         // An interface that has left the policy keeps its rules while it is on a bridge: its device may not be
         // unplugged yet, or its instance may be missing from a cluster state that was restored from a backup.
-        let mut former_interfaces = groups.former_ports();
+        let mut former_interfaces = groups.former_interfaces();
         former_interfaces.retain(|name| !policy.unconfined_interfaces.contains(name));
-        groups.retain_former_ports(&filter_attached(&self.host, former_interfaces).await?);
+        groups.retain_former_interfaces(&filter_attached(&self.host, former_interfaces).await?);
         let mut element_sets = groups.element_sets();
         if !policy.bridges.is_empty() || !element_sets.is_empty() {
             element_sets.push(Arc::new(elements::cluster_elements(policy, &host_subnets)));
@@ -152,7 +152,7 @@ impl Confiner {
             self.fail_closed_guard.remove(&*self.host.runner).await?;
         }
         self.tables.update(&*self.host.runner, element_sets).await?;
-        let unsaved_records = groups.take_unsaved();
+        let unsaved_records = groups.take_unsaved_records();
         if !unsaved_records.is_empty() {
             let write_records = move |state: &StateDirectory| records::write(state, &unsaved_records);
             // A full disk must not keep rules from being loaded.

@@ -30,7 +30,7 @@ impl Host {
             if let Ok(former_port) = IfName::new(former_port)
                 && hairpins.iter().all(|hairpin| hairpin.port != former_port)
             {
-                set_mode(&former_port, false).await?;
+                set_hairpin_mode(&former_port, false).await?;
             }
         }
         state.create()?;
@@ -57,13 +57,13 @@ impl Host {
     /// guest, because the guest then gets a new port.
     pub async fn enable_hairpins(&self, hairpins: &[Hairpin]) -> Result<(), Error> {
         for hairpin in hairpins {
-            set_mode(&hairpin.port, true).await?;
+            set_hairpin_mode(&hairpin.port, true).await?;
         }
         Ok(())
     }
 }
 
-async fn set_mode(port: &IfName, is_on: bool) -> Result<(), Error> {
+async fn set_hairpin_mode(port: &IfName, is_on: bool) -> Result<(), Error> {
     match find_link(port).await? {
         Some(link) if link.master_index.is_some() => {
             netlink::set_hairpin(link.index, is_on).await.map_err(netlink_error(port, "set its hairpin mode"))

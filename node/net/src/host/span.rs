@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
-use basalt_model::network::span::{PORT, host_routes, tunnel_overhead_bytes};
+use basalt_model::network::span::{VXLAN_PORT, host_routes, tunnel_overhead_bytes};
 use basalt_runtime::{error_chain, fs};
 use ipnet::IpNet;
 use parking_lot::Mutex;
@@ -69,7 +69,7 @@ impl TunnelState {
         self.underlay.lock().clone()
     }
 
-    fn is_own(&self, ip: IpAddr, links: &[Link]) -> bool {
+    fn is_own_address(&self, ip: IpAddr, links: &[Link]) -> bool {
         let mut own_address = self.own_address.lock();
         *own_address = link_with_address(links, ip).map(|_| ip).or(*own_address);
         *own_address == Some(ip)
@@ -185,7 +185,7 @@ impl Host {
         }
         problems.extend(mtu_problem(spec, ends.local, &links));
         let link = ensure_vxlan(&name, span.vxlan_id, ends.local, &spec.name).await?;
-        flood_to(&name, link.index, &ends.peers).await?;
+        set_broadcast_peers(&name, link.index, &ends.peers).await?;
         sysctl::disable_ipv6(&name);
         let change = LinkChange {
             mtu: Some(spec.mtu.unwrap_or(0).max(MIN_MTU)).filter(|mtu| *mtu != link.mtu),
@@ -208,7 +208,7 @@ impl Host {
         let mut local = None;
         if let Some(peer) = peer_addresses.iter().flatten().next().copied() {
             let own_address = self.tunnel_state.resolve(&span.own_endpoint).await;
-            local = match own_address.filter(|ip| !ip.is_loopback() && self.tunnel_state.is_own(*ip, links)) {
+            local = match own_address.filter(|ip| !ip.is_loopback() && self.tunnel_state.is_own_address(*ip, links)) {
                 Some(own_address) => Some(own_address),
                 // The host's own name may not give a usable address: Debian resolves it to a loopback address.
                 None => source_towards(peer).await,
@@ -257,13 +257,13 @@ fn underlay(ends: &TunnelEnds, links: &[Link]) -> Option<Underlay> {
 async fn source_towards(peer: IpAddr) -> Option<IpAddr> {
     let wildcard = if peer.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((wildcard, 0)).await.ok()?;
-    socket.connect((peer, PORT)).await.ok()?;
+    socket.connect((peer, VXLAN_PORT)).await.ok()?;
     socket.local_addr().ok().map(|address| address.ip())
 }
 
 /// Creates the VXLAN interface, or recreates it if its settings differ: the kernel can change few of them.
 async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) -> Result<Link, Error> {
-    let request = tunnels::mesh_request(name, id, PORT, local);
+    let request = tunnels::mesh_request(name, id, VXLAN_PORT, local);
     if let Some(existing_link) = find_link(name).await? {
         if !existing_link.is_kind("vxlan") {
             return Err(Error::UnmanagedInterface { name: name.clone() });
@@ -284,7 +284,7 @@ async fn ensure_vxlan(name: &IfName, id: u32, local: IpAddr, bridge: &IfName) ->
 
 /// Makes the interface send broadcasts to all `peers`, and no frames to any other host. Forwarding entries with
 /// `FLOOD_MAC` apply to broadcasts and to frames for unknown addresses.
-async fn flood_to(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result<(), Error> {
+async fn set_broadcast_peers(name: &IfName, index: u32, peers: &BTreeSet<IpAddr>) -> Result<(), Error> {
     let entries = fdb::entries(index).await.map_err(netlink_error(name, "list its forwarding entries"))?;
     for entry in entries.iter().filter(|entry| entry.remote_host.is_some_and(|host| !peers.contains(&host))) {
         fdb::remove(index, *entry).await.map_err(netlink_error(name, "remove a forwarding entry"))?;

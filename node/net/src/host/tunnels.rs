@@ -41,7 +41,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
         }
     }
     let names: Vec<&str> = ports.iter().map(|(name, _)| name.as_str()).collect();
-    release(state, &names).await?;
+    delete_all_except(state, &names).await?;
     if names.is_empty() {
         state.remove_file(TUNNELS_FILE)?
     } else {
@@ -54,7 +54,7 @@ pub(super) async fn ensure(state: &StateDirectory, bridge: &Link, spec: &BridgeS
 }
 
 /// Deletes the recorded tunnels that are not in `kept_names`.
-pub(super) async fn release(state: &StateDirectory, kept_names: &[&str]) -> Result<(), Error> {
+pub(super) async fn delete_all_except(state: &StateDirectory, kept_names: &[&str]) -> Result<(), Error> {
     let recorded_names = state.read(TUNNELS_FILE)?.unwrap_or_default();
     for name in
         recorded_names.lines().filter(|name| !kept_names.contains(name)).filter_map(|name| IfName::new(name).ok())

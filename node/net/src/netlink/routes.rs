@@ -54,18 +54,18 @@ fn default_route_metric_and_link(message: &RouteMessage) -> Option<(u32, u32)> {
 }
 
 pub(crate) async fn add_route(link_index: u32, net: IpNet) -> io::Result<()> {
-    with_socket(async |handle| handle.route().add(message(link_index, net)).execute().await).await
+    with_socket(async |handle| handle.route().add(direct_route_message(link_index, net)).execute().await).await
 }
 
 /// Removes a route; succeeds if it does not exist.
 pub(crate) async fn remove_route(link_index: u32, net: IpNet) -> io::Result<()> {
-    match with_socket(async |handle| handle.route().del(message(link_index, net)).execute().await).await {
+    match with_socket(async |handle| handle.route().del(direct_route_message(link_index, net)).execute().await).await {
         Err(error) if error.raw_os_error() == Some(nix::libc::ESRCH) => Ok(()),
         result => result,
     }
 }
 
-fn message(link_index: u32, net: IpNet) -> RouteMessage {
+fn direct_route_message(link_index: u32, net: IpNet) -> RouteMessage {
     match net {
         IpNet::V4(net) => {
             let route =

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_counts() {
+    fn a_link_matches_only_a_request_with_the_same_settings() {
         let vxlan = |id, port| Protocol::Vxlan { id, port, interface: None };
         let tunnel = |protocol, local: &str, remote: &str, ttl| {
             let local = local.parse().ok();

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::{Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::time::{Duration, Instant};
 
-use basalt_net::{BridgeSpec, DnsName, HwAddr, Span, StaticLease, netns_addresses};
+use basalt_net::{BridgeSpec, DnsName, HwAddr, Span, StaticLease, links_in_netns};
 
 use super::{MAC, name, spec};
 use crate::bed::{self, Guest, TestBed, in_namespace};
@@ -210,7 +210,7 @@ fn a_fixed_ipv6_address_is_given_and_others_choose_theirs() {
         guest.inside(move || dhcpv6(MAC, wanted)).unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
         loop {
-            let links = netns_addresses(other.pid()).await.unwrap();
+            let links = links_in_netns(other.pid()).await.unwrap();
             if links.iter().flat_map(|link| &link.addresses).any(|a| a.ip.to_string().starts_with("fd83:7:")) {
                 break;
             }

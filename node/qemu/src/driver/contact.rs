@@ -201,7 +201,7 @@ async fn replace_vsock_device(host: &Host, id: InstanceId) {
     let mut attempts_without_socket = 0;
     while let Err(error) = try_to_replace(host, id).await {
         tracing::trace!(instance = %id, error = error_chain(&error), "the guest has not released its vsock device yet");
-        attempts_without_socket = if error.is_socket_unserved() { attempts_without_socket + 1 } else { 0 };
+        attempts_without_socket = if error.is_socket_without_listener() { attempts_without_socket + 1 } else { 0 };
         if attempts_without_socket == ATTEMPTS_BEFORE_RESTART {
             attempts_without_socket = 0;
             if let Err(error) = restart_vsock_helper(host, id).await {

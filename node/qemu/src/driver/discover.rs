@@ -90,7 +90,7 @@ impl QemuDriver {
         } else {
             self.clean_up(id).await?;
         }
-        directory.write_run(resolved_run.last_start.clone()).map_err(step_error(id, "write the record"))?;
+        directory.write_last_start(resolved_run.last_start.clone()).map_err(step_error(id, "write the record"))?;
         Ok(resolved_run)
     }
 

@@ -15,7 +15,7 @@ use basalt_driver::host::{list_instance_ids, step_error};
 use basalt_driver::{ByteStream, Call, Error, GuestCalls, GuestSpec};
 use basalt_model::InstanceId;
 use basalt_runtime::spawn;
-use basalt_vm::agent::{self, Access, HOST_PORT, Keys, read_access, write_access};
+use basalt_vm::agent::{self, GuestApiSettings, HOST_PORT, Keys, read_guest_api_access, write_access};
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, mpsc};
@@ -42,15 +42,16 @@ impl QemuDriver {
         open_result.map_err(step_error(id, "create the socket of the guest API"))
     }
 
-    /// Enables or disables the guest API in a running guest. The setting (`Access`) is sent to the guest agent, and
+    /// Enables or disables the guest API in a running guest. The setting (`GuestApiSettings`) is sent to the guest agent, and
     /// written to the configuration share, a host directory that the guest mounts. A guest agent that does not respond
     /// reads the setting from there when it starts.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let update = async {
             let state_directory = self.host.read_vm_record(guest.id)?.state_directory;
             let config_share = state_directory.join("config");
-            let api_access = Access::new(&Keys::load_for_driver(guest.id, &state_directory)?, guest.has_guest_api);
-            if read_access(&config_share).is_none_or(|current_access| current_access == api_access) {
+            let api_access =
+                GuestApiSettings::new(&Keys::load_for_driver(guest.id, &state_directory)?, guest.has_guest_api);
+            if read_guest_api_access(&config_share).is_none_or(|current_access| current_access == api_access) {
                 return Ok(());
             }
             if let Err(error) = self.host.send_guest_api_access(guest.id, &api_access).await {
@@ -70,13 +71,15 @@ impl Host {
     /// agent does not reread its configuration share.
     pub(super) async fn resend_guest_api_access(&self, id: InstanceId) {
         let config_share = self.read_vm_record(id).map(|record| record.state_directory.join("config"));
-        let Some(api_access) = config_share.ok().and_then(|config_share| read_access(&config_share)) else { return };
+        let Some(api_access) = config_share.ok().and_then(|config_share| read_guest_api_access(&config_share)) else {
+            return;
+        };
         if let Err(error) = self.send_guest_api_access(id, &api_access).await {
             tracing::info!(instance = %id, %error, "the guest API keeps its saved settings until the guest agent starts");
         }
     }
 
-    async fn send_guest_api_access(&self, id: InstanceId, api_access: &Access) -> Result<(), Error> {
+    async fn send_guest_api_access(&self, id: InstanceId, api_access: &GuestApiSettings) -> Result<(), Error> {
         self.guest_agent(id)?.set_access(api_access).await.map_err(|error| error.into_driver_error(id))
     }
 }

@@ -95,10 +95,11 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
     if open_nodes == frozen_node_names.chain([chain.top.top_node_name(), chain.top.file_node_name()]).collect() {
         return Ok(LayerSwitch::Current);
     }
-    chain.refuse_external_data()?;
+    chain.refuse_external_data_files()?;
     for (lower_layer, layer) in layers[writable_index..].iter().zip(&layers[writable_index + 1..]) {
         let writable = true;
-        qmp.add_disk(&open_layer(chain, layer, writable, cache)?, |filename| layer.file_node(filename, cache)).await?;
+        qmp.add_block_node(&open_layer(chain, layer, writable, cache)?, |filename| layer.file_node(filename, cache))
+            .await?;
         // The new node has no backing node (`None`) until `BlockdevSnapshot` puts it on top of the lower layer.
         qmp.run(&BlockdevAdd { node: layer.top_node(None, cache) }).await?;
         qmp.run(&BlockdevSnapshot { node: lower_layer.top_node_name(), overlay: layer.top_node_name() }).await?;
@@ -109,7 +110,7 @@ pub(super) async fn switch_to_chain(qmp: &mut Qmp, drive: &Drive, chain: &Chain)
         if chain.frozen_node_name(index + 1).is_some_and(|name| !open_nodes.contains(&name)) {
             let writable = false;
             let file = open_layer(chain, layer, writable, cache)?;
-            qmp.add_disk(&file, |filename| chain.frozen_node(index, filename, cache)).await?;
+            qmp.add_block_node(&file, |filename| chain.frozen_node(index, filename, cache)).await?;
         }
     }
     qmp.run(&BlockdevReopen { options: [chain.top.top_node(chain.frozen_node_name(chain.lower_layers.len()), cache)] })

@@ -17,7 +17,7 @@ pub(super) use processors::count_processors;
 impl QemuDriver {
     /// Writes the CPU set, CPU time and disk priority limits of a running guest to the cgroup of its QEMU process.
     /// Returns an error for each setting that fails. `LIVE_UPDATE_STEP` names this action in the error messages.
-    pub(super) fn apply_cpu_time_limits(&self, guest: &GuestSpec) -> Vec<Error> {
+    pub(super) fn apply_cgroup_limits(&self, guest: &GuestSpec) -> Vec<Error> {
         let cgroup = self.cgroup(guest.id);
         let numa_nodes = self.host.read_vm_record(guest.id).map(|record| record.numa_nodes).unwrap_or_default();
         let limits = match qemu_process_limits(guest, &numa_nodes) {

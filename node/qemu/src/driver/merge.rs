@@ -22,7 +22,7 @@ pub(super) const OVERCOMMIT_PATH: &str = "/proc/sys/vm/overcommit_memory";
 
 /// Whether a VM that boots with these devices can have private memory. `overcommit` is the content of
 /// [`OVERCOMMIT_PATH`].
-pub(super) fn can_be_private(vm: &Vm, devices: &Devices, vsock: &Vsock, overcommit: &str) -> bool {
+pub(super) fn can_have_private_memory(vm: &Vm, devices: &Devices, vsock: &Vsock, overcommit: &str) -> bool {
     // `raw.qemu` may add vhost-user devices.
     let needs_shared_memory =
         vm.raw_qemu.is_some() || matches!(vsock, Vsock::Helper(_)) || !devices.file_systems().is_empty();
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_else_may_need_the_memory() {
+    fn merging_is_refused_if_a_helper_program_needs_shared_memory() {
         let disk = |path: Option<&str>| Disk { device: "data".into(), path: path.map(Into::into), ..Disk::default() };
         assert!(check_no_shared_memory_users(&[disk(None)], &Vsock::Kernel).is_ok());
         assert!(
@@ -84,27 +84,27 @@ mod tests {
 
         let plain = Vm { private_memory: true, ..Vm::default() };
         let no_devices = Devices::at_start(Vec::new());
-        assert!(can_be_private(&plain, &no_devices, &Vsock::Kernel, "0\n"));
+        assert!(can_have_private_memory(&plain, &no_devices, &Vsock::Kernel, "0\n"));
         let directory = FileSystem { name: "data".into(), source: "/srv".into(), path: "/srv".into(), readonly: false };
-        assert!(!can_be_private(
+        assert!(!can_have_private_memory(
             &plain,
             &Devices::at_start(vec![Device::FileSystem(directory)]),
             &Vsock::Kernel,
             "0\n"
         ));
-        assert!(!can_be_private(&plain, &no_devices, &Vsock::Helper("/x".into()), "0\n"));
-        assert!(!can_be_private(&plain, &no_devices, &Vsock::Kernel, "2\n"));
+        assert!(!can_have_private_memory(&plain, &no_devices, &Vsock::Helper("/x".into()), "0\n"));
+        assert!(!can_have_private_memory(&plain, &no_devices, &Vsock::Kernel, "2\n"));
         for vm in [
             Vm::default(),
             Vm { huge_pages: true, ..plain.clone() },
             Vm { raw_qemu: Some("-device vhost-user-blk-pci".into()), ..plain.clone() },
         ] {
-            assert!(!can_be_private(&vm, &no_devices, &Vsock::Kernel, "0\n"), "{vm:?}");
+            assert!(!can_have_private_memory(&vm, &no_devices, &Vsock::Kernel, "0\n"), "{vm:?}");
         }
     }
 
     #[test]
-    fn only_a_kernel_that_does_nothing_is_asked_to_merge() {
+    fn ksm_is_enabled_only_if_it_is_stopped() {
         let directory = tempfile::tempdir().unwrap();
         let switch = directory.path().join("run");
         assert!(enable_ksm(&switch).is_err(), "it cannot");

@@ -76,9 +76,9 @@ const DISK_READY_BYTE: u8 = 1;
 /// File name of the socket that carries the changed blocks of the disks.
 const DISK_SOCKET: &str = "disk.sock";
 /// Name of the root disk device.
-const ROOT: &str = "root";
+const ROOT_DEVICE_NAME: &str = "root";
 
-/// Values of `Description::vsock_provider`: the host's kernel, or the helper program `vhost-device-vsock`.
+/// Values of `VmDescription::vsock_provider`: the host's kernel, or the helper program `vhost-device-vsock`.
 const KERNEL_VSOCK: &str = "kernel";
 const HELPER_VSOCK: &str = "program";
 
@@ -87,7 +87,7 @@ type DiskConnection = (String, Box<dyn ByteStream>);
 
 /// Description of a running VM, from which another host recreates it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Description {
+struct VmDescription {
     /// QEMU's versioned machine type.
     #[serde(rename = "board")]
     machine_type: String,
@@ -120,7 +120,7 @@ fn all_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
 /// Like [`all_drives`], without the root disk.
 fn non_root_drives(devices: Option<&Devices>) -> impl Iterator<Item = &Drive> {
     devices.into_iter().flat_map(|devices| &devices.plugged).filter_map(|plugged| match &plugged.device {
-        Device::Drive(drive) if drive.name != ROOT => Some(drive),
+        Device::Drive(drive) if drive.name != ROOT_DEVICE_NAME => Some(drive),
         Device::Drive(_) | Device::Interface(_) | Device::FileSystem(_) | Device::Pci(_) | Device::Usb(_) => None,
     })
 }
@@ -133,7 +133,7 @@ fn split_connections(connections: MigrationStreams) -> (MemoryConnections, Vec<D
         channels: connections.memory_channels,
         is_compressed: connections.compress,
     };
-    let root_connection = connections.root_disk_stream.map(|connection| (ROOT.to_owned(), connection));
+    let root_connection = connections.root_disk_stream.map(|connection| (ROOT_DEVICE_NAME.to_owned(), connection));
     (memory_connections, root_connection.into_iter().chain(connections.volume_streams).collect())
 }
 
@@ -230,15 +230,15 @@ impl QemuDriver {
     }
 
     /// Describes a VM as it would be with the processor of this host.
-    async fn describe_on_this_host(&self, vm_record: VmRecord, machine_type: String) -> Result<Description, Error> {
+    async fn describe_on_this_host(&self, vm_record: VmRecord, machine_type: String) -> Result<VmDescription, Error> {
         let Version(major, minor, _) = self.version().await.map_err(Error::Host)?;
         let processor = self.cached_host_cpu().await?.map(|host_cpu| host_cpu.processor.clone());
         let vsock = vsock_provider_name(&Vsock::of_host()).to_owned();
-        Ok(Description { machine_type, qemu_version: (major, minor), processor, vsock_provider: vsock, vm_record })
+        Ok(VmDescription { machine_type, qemu_version: (major, minor), processor, vsock_provider: vsock, vm_record })
     }
 
     /// Returns the reason why this host cannot resume the described VM, or `None` if it can.
-    async fn find_resume_obstacle(&self, source_description: &Description) -> Result<Option<String>, Error> {
+    async fn find_resume_obstacle(&self, source_description: &VmDescription) -> Result<Option<String>, Error> {
         let unused_machine_type = String::new();
         let local_description =
             self.describe_on_this_host(source_description.vm_record.clone(), unused_machine_type).await?;
@@ -246,7 +246,7 @@ impl QemuDriver {
     }
 
     /// Describes a running VM. If something prevents its migration, returns an error that begins with `refusal_prefix`.
-    async fn describe_guest(&self, id: InstanceId, refusal_prefix: &str) -> Result<Description, Error> {
+    async fn describe_guest(&self, id: InstanceId, refusal_prefix: &str) -> Result<VmDescription, Error> {
         self.require_running(id).await?;
         let vm_record = self.host.read_vm_record(id)?;
         let refusal_error = |reason: String| Error::Unsupported(format!("{refusal_prefix}: {reason}"));
@@ -287,7 +287,7 @@ impl QemuDriver {
         };
         // Report the vsock that the VM uses: the host may have loaded `vhost_vsock` since the VM started.
         let vsock = if uses_vsock_helper { HELPER_VSOCK.to_owned() } else { local_description.vsock_provider };
-        Ok(Description { processor, vsock_provider: vsock, ..local_description })
+        Ok(VmDescription { processor, vsock_provider: vsock, ..local_description })
     }
 }
 
@@ -299,9 +299,9 @@ fn parse_description<T: DeserializeOwned>(description: &str) -> Result<T, Error>
 #[async_trait]
 impl Migratable for QemuDriver {
     /// Whether this host can receive the memory of the described VM over several connections.
-    async fn has_channels(&self, description: &str) -> bool {
+    async fn supports_memory_channels(&self, description: &str) -> bool {
         let (Ok(source_description), Ok(Version(local_major, ..))) =
-            (parse_description::<Description>(description), self.version().await)
+            (parse_description::<VmDescription>(description), self.version().await)
         else {
             return false;
         };
@@ -372,7 +372,7 @@ impl Migratable for QemuDriver {
         if volume.is_some_and(|disk| disk.readonly) {
             return Ok(());
         }
-        let node_name = name_in_guest(volume.map_or(ROOT, |disk| &disk.device));
+        let node_name = name_in_guest(volume.map_or(ROOT_DEVICE_NAME, |disk| &disk.device));
         let reset_bitmap = async {
             let mut qmp = self.connect_qmp(id).await?;
             qmp.run_removal(&BlockDirtyBitmapRemove { node: node_name.clone(), name: DIRTY_BITMAP_NAME }).await?;

@@ -21,7 +21,7 @@ use crate::vsock;
 const AGENT_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the vsock helper and the guest to close the last connection. The delay is fixed, because the driver cannot
 /// observe when they have finished.
-const SETTLE_TIME: Duration = Duration::from_millis(100);
+const CONNECTION_CLOSE_DELAY: Duration = Duration::from_millis(100);
 
 /// Tracks the running periodic calls to guest agents.
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl QemuDriver {
         let _agent_calls_lock = if vsock::uses_helper(self.directory(id).path()) {
             let lock_result =
                 tokio::time::timeout(AGENT_CALLS_TIMEOUT, self.host.agent_calls.0.lock_for(id).write_owned()).await;
-            tokio::time::sleep(SETTLE_TIME).await;
+            tokio::time::sleep(CONNECTION_CLOSE_DELAY).await;
             lock_result.ok()
         } else {
             None

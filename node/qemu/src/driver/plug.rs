@@ -193,7 +193,7 @@ impl DeviceChanger<'_> {
         self.devices
             .refused_replacements
             .retain(|(refused_device, _)| desired_devices.iter().any(|device| device.is_same(refused_device)));
-        self.write()?;
+        self.write_vm_record()?;
         let is_stuck =
             |device: &Device| unavailable_names.contains(device.name()) || failures.contains_key(device.name());
         let is_desired = |plugged: &PluggedDevice| desired_devices.iter().any(|device| device.is_same(&plugged.device));
@@ -311,7 +311,7 @@ impl DeviceChanger<'_> {
             return defer("the VM was started with private memory: the directory is added");
         }
         self.devices.plugged.push(new_device.clone());
-        let create_result = match self.write() {
+        let create_result = match self.write_vm_record() {
             Ok(()) => self.create_device(&new_device).await,
             Err(error) => Err(error),
         };
@@ -346,7 +346,7 @@ impl DeviceChanger<'_> {
             }
             Device::Drive(drive) => {
                 let file = drive.open()?;
-                self.qmp.add_disk(&file, |filename| drive.block_node(filename)).await?;
+                self.qmp.add_block_node(&file, |filename| drive.block_node(filename)).await?;
             }
             Device::FileSystem(FileSystem { source, readonly, .. }) => {
                 let directory = self.directory.path();
@@ -415,11 +415,11 @@ impl DeviceChanger<'_> {
             }
         }
         self.devices.plugged.retain(|other| other != plugged);
-        self.write()
+        self.write_vm_record()
     }
 
     /// Writes the VM's record with the current devices.
-    fn write(&self) -> Result<(), BoxError> {
+    fn write_vm_record(&self) -> Result<(), BoxError> {
         let record = VmRecord { devices: Some(self.devices.clone()), ..self.record.clone() };
         Ok(record.write(&self.directory)?)
     }

@@ -84,7 +84,7 @@ impl QemuDriver {
         // `merge` and `merges_memory` refer to kernel same-page merging (KSM), which needs privately mapped memory.
         // Whether a VM can have such memory depends on its devices, and on the host's vsock and overcommit policy.
         let overcommit = fs::read_to_string(merge::OVERCOMMIT_PATH).unwrap_or_default();
-        let private_memory = merge::can_be_private(vm, &devices, &Vsock::of_host(), &overcommit);
+        let private_memory = merge::can_have_private_memory(vm, &devices, &Vsock::of_host(), &overcommit);
         let devices = Devices {
             tpm_device: tpm,
             watchdog,

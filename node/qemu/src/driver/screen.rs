@@ -18,7 +18,7 @@ use basalt_runtime::{block_in_place, fs};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::{QemuDriver, qmp_error};
-use crate::hardware::{SCREEN_SOCKET, replaces_spice, replaces_vnc};
+use crate::hardware::{SPICE_SOCKET, replaces_spice, replaces_vnc};
 use crate::probe::{self, Version};
 use crate::qmp::{Qmp, QmpError, Screendump};
 use crate::screens::{ScreenProtocols, VNC_SOCKET, has_keymaps};
@@ -75,7 +75,7 @@ impl GuestScreen for QemuDriver {
     async fn screen_socket(&self, id: InstanceId, protocol: ScreenProtocol) -> Result<PathBuf, Error> {
         self.require_running(id).await?;
         let socket = self.directory(id).file(match protocol {
-            ScreenProtocol::Spice => SCREEN_SOCKET,
+            ScreenProtocol::Spice => SPICE_SOCKET,
             ScreenProtocol::Vnc => VNC_SOCKET,
         });
         if fs::exists(&socket) { Ok(socket) } else { Err(Error::Unsupported(self.no_screen_message(protocol).await)) }
@@ -91,7 +91,7 @@ impl GuestScreen for QemuDriver {
         }
         let screenshot_request = async { take_screenshot(&mut self.connect_qmp(id).await?).await };
         let picture = screenshot_request.await.map_err(qmp_error(id, "take a screenshot"))?;
-        read(picture).map_err(step_error(id, "take a screenshot"))
+        read_screenshot(picture).map_err(step_error(id, "take a screenshot"))
     }
 }
 
@@ -105,7 +105,7 @@ async fn take_screenshot(qmp: &mut Qmp) -> Result<File, QmpError> {
     Ok(picture)
 }
 
-fn read(mut picture: File) -> io::Result<Vec<u8>> {
+fn read_screenshot(mut picture: File) -> io::Result<Vec<u8>> {
     block_in_place(|| {
         let length = picture.metadata()?.len();
         if length > MAX_SCREENSHOT_BYTES {
@@ -171,6 +171,6 @@ mod tests {
     fn an_oversized_screenshot_is_refused() {
         let picture = tempfile::tempfile().unwrap();
         picture.set_len(MAX_SCREENSHOT_BYTES + 1).unwrap();
-        assert!(read(picture).unwrap_err().to_string().contains("64 MiB"));
+        assert!(read_screenshot(picture).unwrap_err().to_string().contains("64 MiB"));
     }
 }

@@ -36,7 +36,7 @@ use super::recorded::{Hardware, READ_HARDWARE_STEP};
 use super::vm_record::VmRecord;
 use super::{QemuDriver, agent_status, merge, qmp_error, remote};
 use crate::firmware::Firmware;
-use crate::hardware::{self, Devices, Drive, FileSystem, HardwareRecord, LaunchSettings, SCREEN_SOCKET};
+use crate::hardware::{self, Devices, Drive, FileSystem, HardwareRecord, LaunchSettings, SPICE_SOCKET};
 use crate::passthrough;
 use crate::probe::{self, Version};
 use crate::qmp::{Cont, Qmp};
@@ -51,7 +51,7 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_SOCKET_PATH: usize = 107;
 const LONGEST_SOCKET_SUFFIX: &str = "/vsock/guest_65535";
 /// The least memory of a VM, in bytes. With less memory, the firmware stops without a message.
-const MIN_MEMORY: u64 = 64 << 20;
+const MIN_MEMORY_BYTES: u64 = 64 << 20;
 
 /// The parts of the host that a start needs.
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl QemuDriver {
     /// Applies each limit and device change to a running guest independently. Returns `earlier_error`, followed by the
     /// errors of the changes.
     async fn change_guest(&self, guest: &GuestSpec, earlier_error: Option<Error>) -> Vec<Error> {
-        let mut errors: Vec<Error> = earlier_error.into_iter().chain(self.apply_cpu_time_limits(guest)).collect();
+        let mut errors: Vec<Error> = earlier_error.into_iter().chain(self.apply_cgroup_limits(guest)).collect();
         errors.extend(self.record_skips_agent_metrics(guest).err());
         errors.extend(self.change_processors(guest).await.err());
         // Let the guest resize its memory while the devices are changed. Clients wait for both, so this saves time.
@@ -228,7 +228,7 @@ impl QemuDriver {
                 // next start probes for SPICE again.
                 self.has_spice.store(false, Ordering::Relaxed);
                 self.clean_up(id).await?;
-                directory.write_run(previous_start).map_err(step_error(id, "write the record"))?;
+                directory.write_last_start(previous_start).map_err(step_error(id, "write the record"))?;
                 return Err(error);
             }
         };
@@ -242,7 +242,7 @@ impl QemuDriver {
             (false, None) => EventsSince::Start,
         };
         self.watch(id, &new_start, process, events_since);
-        directory.write_run(Some(new_start)).map_err(step_error(id, "write the record"))?;
+        directory.write_last_start(Some(new_start)).map_err(step_error(id, "write the record"))?;
         Ok(())
     }
 
@@ -289,8 +289,8 @@ impl QemuDriver {
         share::prepare(&*self.host.runner, guest, guest_mounts(guest)).await?;
         let cpu_options = self.cpu_options(hardware.recorded.processor.as_ref(), hardware.cpu.as_ref()).await?;
         let layers = hardware.devices.root_drive().map_or(Ok(None), Drive::read_layers);
-        let layers =
-            layers.and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::refuse_external_data).map(|()| layers));
+        let layers = layers
+            .and_then(|layers| layers.as_ref().map_or(Ok(()), Chain::refuse_external_data_files).map(|()| layers));
         let layers = layers.map_err(step_error(id, "open the layers of its root disk"))?;
         // The root disk is remote if QEMU opens it with its own client for shared storage.
         let remote_root = remote::read_remote_root(id, &hardware.devices)?;
@@ -333,7 +333,7 @@ impl QemuDriver {
             tracing::warn!(instance = %id, %error, "this host does not merge VM memory");
         }
         record.write(&directory).map_err(step_error(id, "write the record"))?;
-        let sockets = ["qmp.sock", "events.sock", "console.sock", SCREEN_SOCKET, VNC_SOCKET];
+        let sockets = ["qmp.sock", "events.sock", "console.sock", SPICE_SOCKET, VNC_SOCKET];
         for name in ["vsock.log", "tpm.log", "pid", "status", "crash", agent_status::AGENT_STARTED_FILE]
             .into_iter()
             .chain(sockets)
@@ -459,7 +459,7 @@ fn new_vm_record(guest: &GuestSpec, devices: &Devices) -> Result<VmRecord, Error
 }
 
 fn check_guest_memory(guest: &GuestSpec) -> Result<(), Error> {
-    let min_bytes = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { MIN_MEMORY };
+    let min_bytes = if hardware::replaces_firmware(guest.vm()?)? { 0 } else { MIN_MEMORY_BYTES };
     check_memory(hardware::boot_memory_bytes(guest), host::total_memory_bytes(), min_bytes)
 }
 
@@ -489,10 +489,12 @@ mod tests {
 
     #[test]
     fn refusals_say_what_to_do() {
-        assert!(check_memory(1 << 30, 1 << 30, MIN_MEMORY).is_ok());
+        assert!(check_memory(1 << 30, 1 << 30, MIN_MEMORY_BYTES).is_ok());
         assert!(check_memory(1 << 20, 1 << 30, 0).is_ok(), "with firmware of its own");
-        let error = check_memory(3 << 30, 2 << 30, MIN_MEMORY).unwrap_err().to_string();
+        let error = check_memory(3 << 30, 2 << 30, MIN_MEMORY_BYTES).unwrap_err().to_string();
         assert!(error.starts_with("limits.memory is 3072 MiB and this host has 2048 MiB: lower it"), "{error}");
-        assert!(check_memory(1 << 20, 1 << 30, MIN_MEMORY).unwrap_err().to_string().contains("needs at least 64 MiB"));
+        assert!(
+            check_memory(1 << 20, 1 << 30, MIN_MEMORY_BYTES).unwrap_err().to_string().contains("needs at least 64 MiB")
+        );
     }
 }

@@ -86,7 +86,7 @@ mod tests {
     use crate::hardware::Drive;
 
     #[test]
-    fn the_host_sees_what_a_vm_does() {
+    fn block_statistics_are_matched_to_disks() {
         let name = "data".to_owned();
         let medium = Medium::Disk;
         let limits = DiskLimits::default();

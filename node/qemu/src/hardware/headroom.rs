@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_grows_within_the_addresses_of_the_processor() {
+    fn memory_headroom_fits_into_the_physical_address_space() {
         let headroom_mib = |memory_mib: u64, address_bits| {
             Headroom::at_start(2, memory_mib << 20, Some(address_bits)).max_hotplug_bytes >> 20
         };

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_begins_with_what_its_system_knows() {
+    fn a_copy_resumes_with_the_saved_devices() {
         let saved =
             Devices::at_start(vec![drive("root", "/a", 1), drive("cd", "/cd", 1), interface("eth0", "tap1", 1)]);
         let own = || vec![drive("root", "/b", 2), interface("eth1", "tap3", 3), interface("eth0", "tap2", 2)];
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_on_its_own_volume_goes_wherever_that_goes() {
+    fn a_file_on_the_root_volume_matches_after_the_volume_moves() {
         let saved = Devices::at_start(vec![drive("seed", "/v/a/seed.iso", 1)]);
         let old_volume = Path::new("/v/a");
         let new_volume = Path::new("/v/b");

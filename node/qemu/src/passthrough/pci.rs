@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     /// A bridge and a graphics card with sound in group 1, another card in group 2, and an interface without an IOMMU.
-    fn host() -> tempfile::TempDir {
+    fn fake_sysfs() -> tempfile::TempDir {
         let sysfs = tempfile::tempdir().unwrap();
         for (address, class, vendor, group, driver) in [
             ("0000:00:01.0", "0x060400", "0x8086", Some(1), "pcieport"),
@@ -258,8 +258,8 @@ mod tests {
     }
 
     #[test]
-    fn a_card_comes_with_its_sound() {
-        let sysfs = host();
+    fn a_graphics_card_includes_its_audio_function() {
+        let sysfs = fake_sysfs();
         let card = |filter: &GpuFilter| PciDevice::find_graphics_card(sysfs.path(), "gpu", filter);
         let found = card(&GpuFilter { vendor: "10de".parse().ok(), ..GpuFilter::default() }).unwrap();
         let seen: Vec<String> =
@@ -271,8 +271,8 @@ mod tests {
     }
 
     #[test]
-    fn what_no_vm_can_have_is_named() {
-        let sysfs = host();
+    fn unusable_devices_are_refused_with_a_reason() {
+        let sysfs = fake_sysfs();
         for (wanted, why) in
             [("04:00.0", "no PCI device 0000:04:00.0"), ("03:00.0", "no IOMMU"), ("00:01.0", "a bridge")]
         {
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_group_leaves_the_host_as_a_whole() {
-        let sysfs = host();
+        let sysfs = fake_sysfs();
         let to_unbind = |group, wanted: &[&str]| {
             functions_to_unbind(sysfs.path(), group, &wanted.iter().copied().map(address).collect())
         };

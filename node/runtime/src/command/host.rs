@@ -100,7 +100,7 @@ impl RunningCommand {
         if let Some(directory) = &invocation.directory {
             command.current_dir(directory);
         }
-        let spawn_result = with_empty_mask(|| command.spawn());
+        let spawn_result = with_empty_signal_mask(|| command.spawn());
         let child = spawn_result.map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => ExecError::NotFound { program: invocation.program.clone() },
             _ => ExecError::Spawn { program: invocation.program.clone(), source },
@@ -213,7 +213,7 @@ impl Drop for ProcessGroup {
 }
 
 /// Runs `spawn` with an empty signal mask in this thread, because a child inherits the mask of its creating thread.
-fn with_empty_mask<T>(spawn: impl FnOnce() -> T) -> T {
+fn with_empty_signal_mask<T>(spawn: impl FnOnce() -> T) -> T {
     let previous_mask = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let result = spawn();
     if let Ok(previous_mask) = previous_mask {

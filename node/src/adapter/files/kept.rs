@@ -54,8 +54,8 @@ impl OpenFile for CheckedFile {
     }
 
     /// Whether the file is known to have only one hard link and no extended attributes.
-    async fn is_plain(&self) -> bool {
-        self.file.is_plain().await
+    async fn has_no_links_or_xattrs(&self) -> bool {
+        self.file.has_no_links_or_xattrs().await
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_writes_to_a_volume_that_moves_away() {
+    fn writes_to_a_volume_that_is_being_moved_are_refused() {
         let cluster = LocalCluster::initialised_with(testing::init());
         cluster.apply(&Command::Pool(PoolCommand::Add(testing::pool("default")))).unwrap();
         let create_volume = |volume: &CustomVolume| {

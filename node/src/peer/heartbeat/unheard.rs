@@ -45,7 +45,7 @@ async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool 
     for _ in 0..SILENT_CHECKS {
         let sleep_started_at = Instant::now();
         sleep(CHECK_INTERVAL).await;
-        let voters = followers(cluster);
+        let voters = other_voters_if_leader(cluster);
         if sleep_started_at.elapsed() > CHECK_INTERVAL * 2
             || voters.is_empty()
             || voters.iter().any(|id| heartbeats.has_heartbeat_since(*id, started_at))
@@ -57,12 +57,12 @@ async fn hears_no_voter(cluster: &dyn Cluster, heartbeats: &Heartbeats) -> bool 
 }
 
 async fn any_voter_answers(cluster: &dyn Cluster, peers: &PeerClient) -> bool {
-    let calls = followers(cluster).into_iter().map(|voter| cluster_port_answers(voter, peers));
+    let calls = other_voters_if_leader(cluster).into_iter().map(|voter| cluster_port_answers(voter, peers));
     join_all(calls).await.contains(&true)
 }
 
 /// Returns the other voters if this member is the leader and in contact with a quorum; none otherwise.
-fn followers(cluster: &dyn Cluster) -> Vec<NodeId> {
+fn other_voters_if_leader(cluster: &dyn Cluster) -> Vec<NodeId> {
     let raft_status = cluster.raft_status();
     let is_leader = raft_status.leader == Some(raft_status.local_id) && !raft_status.is_view_stale;
     raft_status.voters.into_iter().filter(|id| is_leader && *id != raft_status.local_id).collect()

@@ -12,7 +12,7 @@ use basalt_model::profile::Profile;
 use basalt_model::project::Project;
 use basalt_model::{Command, Generation, NodeId, ProfileName, ProjectName, keys, quota};
 
-use super::{ChosenCopy, Planner, Step, Verdict};
+use super::{ChosenCopy, CommandOutcome, Planner, Step};
 use crate::recover::search::SearchResult;
 
 impl Planner {
@@ -137,7 +137,7 @@ impl Planner {
                     continue;
                 }
             };
-            if self.plan_object(&label, project, Command::Profile(command)) == Verdict::MissingPrerequisite {
+            if self.plan_object(&label, project, Command::Profile(command)) == CommandOutcome::MissingPrerequisite {
                 // The profile can be recovered only after the operator has created an object that it refers to.
                 self.waiting_profiles.insert(name.to_string());
             }

@@ -8,7 +8,7 @@ use basalt_model::command::{InstanceCommand, SnapshotCommand, VolumeCommand};
 use basalt_model::device::is_root;
 use basalt_model::instance::{Instance, Intent, Origin, Placement, Run, Spec};
 use basalt_model::snapshot::{Snapshot, VolumeSpec};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::{self, CustomVolume};
 use basalt_model::{Command, ProjectName, keys};
 use serde::Serialize;
@@ -56,8 +56,8 @@ impl Planner {
             || self.starts_guests && instance.desired_run.intent == Intent::Running;
         let intent = if should_run { Intent::Running } else { Intent::Stopped };
         let target = match &instance.placement_target {
-            Target::Member(name) if self.state.member_named(name).is_none() => Target::Any,
-            Target::Group(name) if !self.state.cluster_groups.contains_key(name) => Target::Any,
+            PlacementTarget::Member(name) if self.state.member_named(name).is_none() => PlacementTarget::Any,
+            PlacementTarget::Group(name) if !self.state.cluster_groups.contains_key(name) => PlacementTarget::Any,
             valid_target => valid_target.clone(),
         };
         let config = self.without_invalid_keys(&description, keys::instance::TABLE, &instance.spec.config);

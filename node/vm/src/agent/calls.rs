@@ -34,7 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Guest API settings for the agent, with the fields of both `incus-agent` and `lxd-agent`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct GuestApiSettings {
     cid: u32,
     port: u32,
     /// The only certificate that the agent accepts from its host.
@@ -45,17 +45,17 @@ pub struct Access {
     devlxd: bool,
 }
 
-impl Access {
+impl GuestApiSettings {
     /// Returns the settings for the agent with these keys. `is_enabled` says whether the guest API is enabled.
     pub fn new(keys: &Keys, is_enabled: bool) -> Self {
         let certificate = keys.client.certificate.clone();
-        Access { cid: HOST_CID, port: HOST_PORT, certificate, dev_incus: is_enabled, devlxd: is_enabled }
+        GuestApiSettings { cid: HOST_CID, port: HOST_PORT, certificate, dev_incus: is_enabled, devlxd: is_enabled }
     }
 }
 
 impl Agent {
     /// Enables or disables the guest API in a running agent.
-    pub async fn set_access(&self, access: &Access) -> Result<(), Error> {
+    pub async fn set_access(&self, access: &GuestApiSettings) -> Result<(), Error> {
         self.client.send(http::Method::PUT, "/1.0", &serde_json::json!(access), TIMEOUT).await
     }
 

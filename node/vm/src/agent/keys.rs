@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn only_we_can_read_them() {
+    fn only_the_file_owner_can_read_the_keys() {
         use std::os::unix::fs::PermissionsExt as _;
         let directory = tempfile::tempdir().unwrap();
         Keys::load_or_make(directory.path()).unwrap();

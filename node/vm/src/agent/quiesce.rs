@@ -99,7 +99,7 @@ case $1 in
     --unfreeze) rmdir "${0%/*}/${2##*/}" ;;
 esac
 "#;
-    const MOUNTED: &str = "\
+    const MOUNTINFO: &str = "\
         22 1 8:2 / /no-such/root rw,relatime shared:1 - ext4 /dev/sda2 rw\n\
         23 22 0:5 / /no-such/proc rw - proc proc rw\n\
         24 22 8:1 / /no-such/boot rw - vfat /dev/sda1 rw\n\
@@ -110,7 +110,7 @@ esac
     /// it while the script is waiting. Returns whether the script succeeded, and its calls of `fsfreeze`.
     #[expect(clippy::disallowed_methods, reason = "only a shell can tell whether the script works")]
     fn run(directory: &Path, root: &str, thawed_early: Option<&str>) -> (bool, String) {
-        std::fs::write(directory.join("mounted"), MOUNTED).unwrap();
+        std::fs::write(directory.join("mounted"), MOUNTINFO).unwrap();
         let program = directory.join("fsfreeze");
         std::fs::write(&program, FSFREEZE).unwrap();
         std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_replacement_gets_the_attributes_of_a_file_with_one_name() {
+    async fn attributes_are_copied_unless_the_file_has_hard_links() {
         let directory = tempfile::tempdir().unwrap();
         let existing = directory.path().join("existing $file");
         let replacement = directory.path().join("replacement");

@@ -39,7 +39,7 @@ impl Agent {
             Ok(Ok((state, metrics))) => Ok(Some(Links::Reported {
                 process_count: u64::try_from(state.processes).unwrap_or(0),
                 links: state.network.into_iter().map(|(name, interface)| to_link(name, interface)).collect(),
-                guest_metrics: metrics.map(to_measurements),
+                guest_metrics: metrics.map(to_guest_metrics),
             })),
             Ok(Err(Error::Absent)) | Err(_) => Ok(None),
             Ok(Err(error)) => Err(error.into_driver_error(self.id)),
@@ -72,7 +72,7 @@ fn to_link(name: String, interface: Interface) -> Link {
     }
 }
 
-fn to_measurements(metrics: Metrics) -> GuestMetrics {
+fn to_guest_metrics(metrics: Metrics) -> GuestMetrics {
     let sanitize = |text: &str| -> String { text.chars().filter(|c| !c.is_control()).take(MAX_NAME_LENGTH).collect() };
     let memory_bytes = |statistic: &str| metrics.memory.get(&format!("memory_{statistic}_bytes")).copied();
     let mut cpu_ns = BTreeMap::new();
@@ -123,23 +123,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_reports_what_its_guest_does() {
+    fn guest_agent_metrics_are_converted() {
         let reported = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5,"cpu_seconds_steal":0.25},{"cpu":"x"}],
             "cpus":2,"disk":[{"device":"sda\n","disk_read_bytes":1,"disk_reads_completed":2,"disk_written_bytes":3,
             "disk_writes_completed":4}],"filesystem":[{"device":"/dev/sda1","mountpoint":"/","fstype":"ext4",
             "filesystem_avail_bytes":7,"filesystem_free_bytes":8,"filesystem_size_bytes":9}],"network":null,
             "memory":{"memory_cached_bytes":5,"memory_mem_free_bytes":6,"memory_mem_available_bytes":7},"procs_total":3}"#;
-        let found = to_measurements(serde_json::from_str(reported).unwrap());
+        let found = to_guest_metrics(serde_json::from_str(reported).unwrap());
         assert_eq!(found.cpu_ns, [((1, "steal"), 250_000_000), ((1, "user"), 1_500_000_000)].into());
         assert_eq!((found.memory_breakdown["file"], found.memory_free_and_available), (5, Some((6, 7))));
         assert_eq!(found.disks["sda"], DiskUsage { read_bytes: 1, reads: 2, written_bytes: 3, writes: 4 });
         assert_eq!((found.file_systems[0].path.as_str(), found.file_systems[0].available), ("/", 7));
-        assert_eq!(to_measurements(serde_json::from_str(r#"{"disk":null}"#).unwrap()), GuestMetrics::default());
+        assert_eq!(to_guest_metrics(serde_json::from_str(r#"{"disk":null}"#).unwrap()), GuestMetrics::default());
     }
 
     #[test]
     fn the_agent_of_lxd_reports_the_same_in_maps() {
-        let measured = |reported| to_measurements(serde_json::from_str(reported).unwrap());
+        let measured = |reported| to_guest_metrics(serde_json::from_str(reported).unwrap());
         let maps = r#"{"cpu_seconds_total":{"cpu1":{"cpu_seconds_user":1.5}},"disk":{"sda":{"disk_read_bytes":1}},
             "filesystem":{"/dev/sda1":{"mountpoint":"/","filesystem_size_bytes":9}}}"#;
         let lists = r#"{"cpu_seconds_total":[{"cpu":"cpu1","cpu_seconds_user":1.5}],"disk":[{"device":"sda","disk_read_bytes":1}],

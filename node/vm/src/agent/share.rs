@@ -23,7 +23,7 @@ use basalt_runtime::{block_in_place, fs, ignore_missing};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::calls::Access;
+use super::calls::GuestApiSettings;
 use super::keys::Keys;
 
 /// The paths at which the packages `incus-agent` and `lxd-agent` install the agent, in order of preference.
@@ -128,7 +128,7 @@ impl Share<'_> {
         root.write_file("agent.crt", MODE_READ_ONLY, self.keys.agent.certificate.as_bytes())?;
         root.write_file("agent.key", MODE_READ_ONLY, self.keys.agent.key.as_bytes())?;
         root.write_file("server.crt", MODE_READ_ONLY, self.keys.client.certificate.as_bytes())?;
-        root.write_access(&Access::new(self.keys, self.has_guest_api))?;
+        root.write_access(&GuestApiSettings::new(self.keys, self.has_guest_api))?;
         root.write_mounts(self.mounts)?;
         for (path, mode, text) in INSTALLER {
             let path = Path::new(path);
@@ -206,12 +206,12 @@ pub fn write_mounts(share: &Path, mounts: &[Mount]) -> Result<(), ShareError> {
 }
 
 /// Returns the guest API settings that the agent reads at its start. `None` if the host has no agent.
-pub fn read_access(share: &Path) -> Option<Access> {
+pub fn read_guest_api_access(share: &Path) -> Option<GuestApiSettings> {
     serde_json::from_slice(&fs::read(share.join(ACCESS_FILE)).ok()?).ok()
 }
 
 /// Replaces the guest API settings that the agent reads at its next start.
-pub fn write_access(share: &Path, access: &Access) -> Result<(), ShareError> {
+pub fn write_access(share: &Path, access: &GuestApiSettings) -> Result<(), ShareError> {
     Directory::open(share)?.write_access(access)
 }
 
@@ -269,7 +269,7 @@ impl Directory {
         self.write_json("agent-mounts.json", mounts)
     }
 
-    fn write_access(&self, access: &Access) -> Result<(), ShareError> {
+    fn write_access(&self, access: &GuestApiSettings) -> Result<(), ShareError> {
         self.write_json(ACCESS_FILE, access)
     }
 

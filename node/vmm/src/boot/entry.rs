@@ -88,24 +88,27 @@ pub(super) fn find_default_kernel(file_systems: &[FileSystem]) -> Option<LinuxBo
 mod tests {
     use super::*;
 
-    fn reported(text: &str) -> String {
+    fn describe_first_entry(text: &str) -> String {
         let entry = parse_first_entry(text).unwrap();
         format!("{} | {} | {}", entry.kernel, entry.initrds.join(" "), entry.arguments.join(" "))
     }
 
     #[test]
-    fn the_first_entry_counts() {
+    fn only_the_first_entry_is_parsed() {
         let grub = "function load_video {\n insmod all_video\n}\nmenuentry 'Debian' {\n\tlinux\t/boot/vmlinuz-6.1 \
                     root=/dev/sda2 ro $vt_handoff\r\n\tinitrd /boot/ucode.img ($root)/boot/initrd.img-6.1\n}\n\
                     menuentry 'Old' {\n linux /old\n initrd /older\n}";
-        assert_eq!(reported(grub), "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro");
+        assert_eq!(
+            describe_first_entry(grub),
+            "/boot/vmlinuz-6.1 | /boot/ucode.img /boot/initrd.img-6.1 | root=/dev/vda2 ro"
+        );
         let fedora = "title Fedora\noptions root=UUID=1 ro\nlinux /vmlinuz\ninitrd /initramfs.img $tuned_initrd\n";
-        assert_eq!(reported(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
+        assert_eq!(describe_first_entry(fedora), "/vmlinuz | /initramfs.img | root=UUID=1 ro");
         assert_eq!(parse_first_entry("search.fs_uuid 1 root\nconfigfile $prefix/grub.cfg"), None);
     }
 
     #[test]
-    fn versions_are_numbers() {
+    fn versions_are_sorted_numerically() {
         let names = ["a-6.9.1.conf", "a-0-rescue.conf", "a-6.10.0.conf"].map(str::to_owned).to_vec();
         assert_eq!(sort_newest_first(names), ["a-6.10.0.conf", "a-6.9.1.conf", "a-0-rescue.conf"]);
     }

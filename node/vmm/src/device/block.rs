@@ -157,7 +157,7 @@ impl Device for Block {
                     }
                     self.transfer(direction, little_endian_number(&header[8..]), &mut chain)
                 }
-                REQUEST_FLUSH => self.disk.sync(),
+                REQUEST_FLUSH => self.disk.flush_for_guest(),
                 REQUEST_GET_ID => chain.writable.write_all(&self.disk.serial()),
                 REQUEST_DISCARD => self.discard(&mut chain),
                 _ => Err(io::ErrorKind::Unsupported.into()),

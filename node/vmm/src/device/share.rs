@@ -14,7 +14,7 @@ use crate::jail::Role;
 use server::Server;
 
 /// The feature bit which says that the device's configuration has a mount tag.
-const HAS_TAG: u64 = 1;
+const MOUNT_TAG_FEATURE: u64 = 1;
 const MOUNT_TAG: &str = "config";
 /// The maximum number of bytes read from a request. Only write requests are longer, and they are refused.
 const MAX_REQUEST_BYTES: usize = 8192;
@@ -42,7 +42,7 @@ impl Device for Share {
     }
 
     fn features(&self) -> u64 {
-        HAS_TAG
+        MOUNT_TAG_FEATURE
     }
 
     fn config(&self) -> Vec<u8> {

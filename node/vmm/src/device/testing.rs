@@ -30,21 +30,21 @@ pub(super) const NEXT: u16 = 1;
 pub(super) const WRITE: u16 = 2;
 pub(super) const QUEUE_SIZE: u16 = 16;
 /// The size of the guest's memory in bytes.
-pub(super) const MEMORY: u64 = 2 << 20;
+pub(super) const MEMORY_BYTES: u64 = 2 << 20;
 /// The guest address of the first buffer, after the queues.
-pub(super) const BUFFERS: u64 = 0x1_0000;
+pub(super) const FIRST_BUFFER_ADDRESS: u64 = 0x1_0000;
 /// The size of a disk in bytes.
-pub(super) const DISK: u64 = 1 << 20;
+pub(super) const DISK_BYTES: u64 = 1 << 20;
 
 thread_local! {
-    static THREAD_MEMORY: &'static Memory = memory::reserve(MEMORY).expect("it is small");
+    static THREAD_MEMORY: &'static Memory = memory::reserve(MEMORY_BYTES).expect("it is small");
 }
 
 /// Records the line or MSI data of each interrupt that was sent.
 #[derive(Default)]
-pub(super) struct Sent(pub(super) Mutex<Vec<u32>>);
+pub(super) struct SentInterrupts(pub(super) Mutex<Vec<u32>>);
 
-impl Interrupts for Sent {
+impl Interrupts for SentInterrupts {
     fn pulse_line(&self, line: u32) {
         lock(&self.0).push(line);
     }
@@ -69,7 +69,7 @@ impl Host {
     pub(super) fn new() -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let path = directory.path().join("disk");
-        File::create(&path)?.set_len(DISK)?;
+        File::create(&path)?.set_len(DISK_BYTES)?;
         let name = "data".to_owned();
         let serial = "incus_data".to_owned();
         let limits = protocol::Limits::default();
@@ -117,7 +117,7 @@ pub(super) struct Driver {
     pub(super) function: PciFunction,
     pub(super) memory: &'static Memory,
     /// The interrupts that the device has sent.
-    pub(super) sent_interrupts: Arc<Sent>,
+    pub(super) sent_interrupts: Arc<SentInterrupts>,
     queue_count: usize,
     /// The index of the next descriptor in each queue, for up to six queues.
     next_descriptors: [u16; 6],
@@ -134,7 +134,7 @@ impl Driver {
     /// Returns a driver whose device is not set up yet. All drivers of one thread share their memory.
     pub(super) fn without_setup(device: Box<dyn Device>) -> Result<Self> {
         let memory = THREAD_MEMORY.with(|memory| *memory);
-        let interrupts = Arc::<Sent>::default();
+        let interrupts = Arc::<SentInterrupts>::default();
         let queue_count = device.kind().queue_count;
         let function = PciFunction::new(Slot { bus: 0, device: 1 }, device, memory, interrupts.clone())?;
         function.resume();
@@ -214,7 +214,7 @@ impl Driver {
     pub(super) fn offer(&mut self, queue: usize, request: &[u8], capacity: u32) -> Result<u64> {
         self.buffer_count += 1;
         // Cycle through 12 buffers of 128 KiB, which all fit in the guest's memory.
-        let address = BUFFERS + self.buffer_count % 12 * 0x2_0000;
+        let address = FIRST_BUFFER_ADDRESS + self.buffer_count % 12 * 0x2_0000;
         self.memory.write_slice(request, GuestAddress(address))?;
         let response_address = address + request.len() as u64;
         self.offer_raw(queue, &[(address, request.len() as u32, NEXT, 1), (response_address, capacity, WRITE, 0)])

@@ -13,7 +13,7 @@ const ATTEMPT: &str = "BASALT_VMM_ATTEMPT";
 #[test]
 fn a_thread_cannot_leave_its_role() {
     if let Ok(attempt) = std::env::var(ATTEMPT) {
-        vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::refused).unwrap();
+        vmm_sys_util::signal::register_signal_handler(nix::libc::SIGSYS, sys::handle_refused_syscall).unwrap();
         let roles = [
             Role::Control,
             Role::Processor,

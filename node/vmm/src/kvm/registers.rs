@@ -16,7 +16,7 @@ use crate::sys;
 
 /// The indexes of model-specific registers (MSRs).
 const MISC_ENABLE: u32 = 0x1a0;
-const MTRR_DEFAULT: u32 = 0x2ff;
+const MTRR_DEFAULT_TYPE: u32 = 0x2ff;
 const TSC_DEADLINE: u32 = 0x6e0;
 /// Offset of the byte in the local APIC's registers whose lowest bit masks LINT0, the input from the 8259 PICs.
 const LINT0_MASK_OFFSET: usize = 0x352;
@@ -27,7 +27,7 @@ pub(super) fn msrs_to_save(kvm: &Kvm) -> Result<Vec<u32>> {
     let is_used = |index: &u32| !matches!(index, 0x480..=0x491 | 0x4000_0000..=0x4000_01ff | 0xc000_0104 | 0xc001_0117 | 0x345 | 0x38d..=0x390);
     let mut indexes: Vec<u32> = kvm.get_msr_index_list()?.as_slice().iter().copied().filter(is_used).collect();
     // KVM has MTRRs, but does not list them.
-    indexes.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT]));
+    indexes.extend((0x200..0x210).chain([0x250, 0x258, 0x259]).chain(0x268..0x270).chain([MTRR_DEFAULT_TYPE]));
     // Restore the TSC deadline last: it is compared with the TSC, so the TSC has to be set first.
     indexes.sort_by_key(|index| *index == TSC_DEADLINE);
     Ok(indexes)
@@ -72,10 +72,10 @@ pub(super) fn apply_firmware_settings(vcpu: &VcpuFd, capabilities: u64) -> Resul
     let capability_msrs = read_msrs(vcpu, &[ARCH_CAPABILITIES])?.into_iter().map(|(index, _)| (index, capabilities));
     // Bit 0 of `MISC_ENABLE` enables fast string instructions.
     let misc_enable_msrs = read_msrs(vcpu, &[MISC_ENABLE])?.into_iter().map(|(index, value)| (index, value | 1));
-    // Bit 11 of `MTRR_DEFAULT` enables the MTRRs, and 6 is the memory type write-back.
+    // Bit 11 of `MTRR_DEFAULT_TYPE` enables the MTRRs, and 6 is the memory type write-back.
     write_msrs(
         vcpu,
-        &misc_enable_msrs.chain(capability_msrs).chain([(MTRR_DEFAULT, 1 << 11 | 6)]).collect::<Vec<_>>(),
+        &misc_enable_msrs.chain(capability_msrs).chain([(MTRR_DEFAULT_TYPE, 1 << 11 | 6)]).collect::<Vec<_>>(),
     )?;
     let mut apic = vcpu.get_lapic()?;
     apic.regs[LINT0_MASK_OFFSET] |= 1;

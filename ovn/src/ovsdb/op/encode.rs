@@ -136,7 +136,7 @@ mod tests {
                        "mutations": [["ports", "insert", ["set", ["a", "b"]]]]}),
             ),
             (
-                Operation::guard("T", row, columns()),
+                Operation::require_values("T", row, columns()),
                 json!({"op": "wait", "table": "T", "where": [["_uuid", "==", ["uuid", id]]], "columns": ["name"],
                        "until": "==", "rows": [{"name": "ls1"}], "timeout": 0}),
             ),

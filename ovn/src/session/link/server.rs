@@ -55,6 +55,6 @@ impl Link {
                 None => drop(rows.remove(&uuid)),
             }
         }
-        if self.serving { self.check_server() } else { Ok(()) }
+        if self.is_handshake_complete { self.check_server() } else { Ok(()) }
     }
 }

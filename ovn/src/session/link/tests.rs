@@ -57,10 +57,10 @@ fn connected(shared: &Arc<Shared>) -> Link {
     link
 }
 
-fn call(body: &str, epoch: Option<u64>) -> (Request, oneshot::Receiver<Outcome>) {
+fn call(body: &str, link_number: Option<u64>) -> (Request, oneshot::Receiver<Outcome>) {
     let (reply, answer) = oneshot::channel();
     let state = super::super::call::RequestState::new();
-    (Request { body: body.as_bytes().to_vec(), epoch, state, reply }, answer)
+    (Request { body: body.as_bytes().to_vec(), link_number, state, reply }, answer)
 }
 
 #[test]

@@ -6,13 +6,13 @@ use basalt_model::acl::{Direction, ParsedRule, Protocol, Subject};
 use basalt_model::{AclName, NetworkName, PeerName};
 
 use super::{group_name, router_port};
-use crate::topology::facts::{Facts, Network};
+use crate::topology::facts::{LogicalTopology, Network};
 use crate::topology::sets;
 
 /// The match for a rule on the network `net`: `None` if it cannot match anything, the empty string if it matches
 /// everything. `facts` describes all logical networks, ACLs and address sets.
 pub(super) fn match_expression(
-    facts: &Facts,
+    facts: &LogicalTopology,
     net: &Network,
     direction: Direction,
     terms: &ParsedRule,
@@ -37,7 +37,7 @@ fn any_of(parts: Vec<String>) -> String {
 
 /// The source or destination of a packet.
 struct PacketSide<'a> {
-    facts: &'a Facts,
+    facts: &'a LogicalTopology,
     net: &'a Network,
     direction: Direction,
     /// `src` or `dst`.

@@ -44,7 +44,7 @@ fn access_list(acl: &Acl) -> AccessList {
 
 /// The access control lists of an interface and its network, and for each direction the action and logging of traffic
 /// that no rule matches; `None` if neither has a list.
-pub(super) fn acls(port: &port::Port<'_>) -> Option<PortAcls> {
+pub(super) fn port_acls(port: &port::Port<'_>) -> Option<PortAcls> {
     let (network_lists, network_defaults) = port.network.acls();
     // `managed_settings` holds the interface's settings that need a managed network, such as its ACLs and their default
     // actions.

@@ -59,7 +59,7 @@ fn state(uplink: &[(&str, &str)], logical: &[(&str, &str)]) -> ClusterState {
 
 /// The addresses for which the router answers.
 fn proxied(state: &ClusterState) -> Vec<String> {
-    let facts = read(state);
+    let facts = read_logical_topology(state);
     let [net] = &facts.networks[..] else { panic!("{facts:?}") };
     net.ports[0].proxied_addresses.iter().map(ToString::to_string).collect()
 }
@@ -137,7 +137,7 @@ fn two_projects() -> ClusterState {
 
 #[test]
 fn projects_can_have_networks_of_the_same_name() {
-    let facts = read(&two_projects());
+    let facts = read_logical_topology(&two_projects());
     let [first, second] = &facts.networks[..] else { panic!("{facts:?}") };
     assert_eq!((first.name.to_string(), second.name.to_string()), ("net0".into(), "own/net0".into()));
     for (net, port, other) in [(first, "10.3.0.2", second), (second, "10.4.0.2", first)] {
@@ -161,9 +161,9 @@ fn projects_can_have_networks_of_the_same_name() {
 
 #[test]
 fn nothing_to_a_moving_interface_is_rejected() {
-    let mut facts = read(&two_projects());
+    let mut facts = read_logical_topology(&two_projects());
     facts.access_lists.values_mut().for_each(|list| list.rules[0].action = Action::Reject);
-    let rejecting = |facts: &Facts| {
+    let rejecting = |facts: &LogicalTopology| {
         let rows = crate::topology::desired_rows(Uuid::from_u128(1), facts);
         ["ingress", "egress"].map(|word| {
             let rules = rows.iter().filter(|(id, _)| id.table == crate::nb::Table::Acl && id.key.contains(word));

@@ -88,13 +88,13 @@ impl AccessCommand {
     }
 
     /// Whether the command is accepted on a full disk, where it must remain possible to revoke access.
-    pub fn frees_space(&self) -> bool {
+    pub fn is_allowed_on_full_disk(&self) -> bool {
         match self {
             AccessCommand::RemoveGroup(_)
             | AccessCommand::RemoveProviderGroup(_)
             | AccessCommand::RemoveIdentity(_) => true,
             AccessCommand::UpdateIdentity { disabled, .. } => *disabled,
-            AccessCommand::Login(command) => command.frees_space(),
+            AccessCommand::Login(command) => command.is_allowed_on_full_disk(),
             AccessCommand::PutGroup { .. }
             | AccessCommand::RenameGroup { .. }
             | AccessCommand::PutProviderGroup { .. }

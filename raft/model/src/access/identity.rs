@@ -95,7 +95,7 @@ pub enum Credential {
     /// The certificate is in the trust store.
     Tls,
     Oidc(Oidc),
-    Local(Local),
+    Local(LocalCredentials),
     Bearer(Bearer),
 }
 
@@ -119,7 +119,7 @@ pub struct Oidc {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Local {
+pub struct LocalCredentials {
     /// `None` until the user has chosen a password.
     pub password_hash: Option<Secret>,
     pub totp_secret: Option<Secret>,

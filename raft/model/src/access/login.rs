@@ -10,7 +10,7 @@ use basalt_schema::id::Fingerprint;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::access::identity::Local;
+use crate::access::identity::LocalCredentials;
 use crate::access::{Access, ClusterFacts, Credential, IdentityId};
 
 /// Maximum number of logins of one identity, and separately of its links. Beyond it, the oldest is removed.
@@ -112,8 +112,8 @@ impl Logins {
 /// accepted only once in the whole cluster, and that a password is not accepted after it was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CredentialsSwap {
-    pub before: Local,
-    pub after: Local,
+    pub before: LocalCredentials,
+    pub after: LocalCredentials,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +161,11 @@ impl LoginCommand {
             LoginCommand::Reset { hash, link, removes_totp } => {
                 access.check_enabled(&link.identity, facts)?;
                 let local = access.local_credentials_mut(&link.identity)?;
-                *local = if *removes_totp { Local::default() } else { Local { password_hash: None, ..local.clone() } };
+                *local = if *removes_totp {
+                    LocalCredentials::default()
+                } else {
+                    LocalCredentials { password_hash: None, ..local.clone() }
+                };
                 access.logins.end_all(&link.identity);
                 access.logins.links.insert(hash.clone(), link.clone());
             }
@@ -188,7 +192,7 @@ impl LoginCommand {
     /// On a full disk, only commands for which this is true are accepted. All login commands qualify, although they do
     /// not free space: an administrator must be able to log in and delete something, and the number of logins and links
     /// is bounded.
-    pub(crate) fn frees_space(&self) -> bool {
+    pub(crate) fn is_allowed_on_full_disk(&self) -> bool {
         true
     }
 }
@@ -204,7 +208,7 @@ impl Access {
         }
     }
 
-    fn local_credentials_mut(&mut self, user: &IdentityId) -> Result<&mut Local, Rejected> {
+    fn local_credentials_mut(&mut self, user: &IdentityId) -> Result<&mut LocalCredentials, Rejected> {
         match self.identities.get_mut(user).map(|identity| &mut identity.credential) {
             Some(Credential::Local(local)) => Ok(local),
             Some(_) | None => Err(not_found("user", &user.id)),

@@ -8,53 +8,53 @@ pub enum Need {
     /// Reading lists, objects, state and events, without secrets.
     View,
     /// Starting and stopping instances.
-    Power,
+    StartAndStop,
     /// Access to the consoles of instances.
     Console,
     /// Access to the data of guests: running programs, files, logs and exports.
-    Guest,
+    GuestData,
     /// Creating and restoring snapshots and backups.
-    Protect,
+    SnapshotsAndBackups,
     /// Rebuilding instances.
-    Recover,
+    Rebuild,
     /// All other changes in a project.
     Edit,
     /// Managing restricted projects, and the groups and identities within them.
-    Tenancy,
+    ManageTenants,
     /// Reading objects that belong to no project.
-    Inspect,
+    ViewCluster,
     /// Changing objects that belong to no project.
-    Cluster,
+    EditCluster,
 }
 
 impl Need {
     /// The needs that a role can grant.
     pub const ALL: [Need; 10] = [
         Need::View,
-        Need::Power,
+        Need::StartAndStop,
         Need::Console,
-        Need::Guest,
-        Need::Protect,
-        Need::Recover,
+        Need::GuestData,
+        Need::SnapshotsAndBackups,
+        Need::Rebuild,
         Need::Edit,
-        Need::Tenancy,
-        Need::Inspect,
-        Need::Cluster,
+        Need::ManageTenants,
+        Need::ViewCluster,
+        Need::EditCluster,
     ];
 
     pub fn as_str(self) -> &'static str {
         match self {
             Need::Nothing => "nothing",
             Need::View => "view",
-            Need::Power => "power",
+            Need::StartAndStop => "power",
             Need::Console => "console",
-            Need::Guest => "guest",
-            Need::Protect => "protect",
-            Need::Recover => "recover",
+            Need::GuestData => "guest",
+            Need::SnapshotsAndBackups => "protect",
+            Need::Rebuild => "recover",
             Need::Edit => "edit",
-            Need::Tenancy => "tenancy",
-            Need::Inspect => "inspect",
-            Need::Cluster => "cluster",
+            Need::ManageTenants => "tenancy",
+            Need::ViewCluster => "inspect",
+            Need::EditCluster => "cluster",
         }
     }
 }

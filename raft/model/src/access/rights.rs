@@ -17,7 +17,7 @@ pub struct Rights {
     /// Needs on the server, which includes all projects.
     pub server_needs: Needs,
     /// Further needs in single projects.
-    pub project_needs: BTreeMap<ProjectName, Needs>,
+    pub needs_granted_by_project: BTreeMap<ProjectName, Needs>,
     /// Union of the needs of all roles, including roles that do not apply to any project yet.
     needs_of_all_roles: Needs,
     /// Whether the metrics of all projects may be read.
@@ -42,7 +42,7 @@ impl Rights {
     pub fn operator(projects: &BTreeSet<ProjectName>) -> Self {
         let needs = Role::Operator.needs();
         let projects = projects.iter().map(|project| (project.clone(), needs)).collect();
-        Rights { project_needs: projects, needs_of_all_roles: needs, ..Rights::default() }
+        Rights { needs_granted_by_project: projects, needs_of_all_roles: needs, ..Rights::default() }
     }
 
     /// Returns the union of the rights that the permissions grant. `facts` is the part of the cluster's state that
@@ -59,7 +59,7 @@ impl Rights {
                 }
                 (None, _) => {
                     // A viewer of the whole server may also read the objects that belong to no project.
-                    needs = needs | Needs::from_iter((*role == Role::Viewer).then_some(Need::Inspect));
+                    needs = needs | Needs::from_iter((*role == Role::Viewer).then_some(Need::ViewCluster));
                     rights.server_needs = rights.server_needs | needs;
                     rights.can_view_metrics = true;
                 }
@@ -70,12 +70,12 @@ impl Rights {
     }
 
     fn add(&mut self, project: ProjectName, needs: Needs) {
-        let project_needs = self.project_needs.entry(project).or_default();
+        let project_needs = self.needs_granted_by_project.entry(project).or_default();
         *project_needs = *project_needs | needs;
     }
 
     pub fn in_project(&self, project: &ProjectName) -> Needs {
-        self.server_needs | self.project_needs.get(project).copied().unwrap_or_default()
+        self.server_needs | self.needs_granted_by_project.get(project).copied().unwrap_or_default()
     }
 
     pub fn has_in_project(&self, need: Need, project: &ProjectName) -> bool {
@@ -102,17 +102,21 @@ impl Rights {
     /// Returns the intersection of these rights with `limit`.
     fn intersect(&self, limit: &Rights) -> Self {
         let common_needs = |name: &ProjectName| (name.clone(), self.in_project(name) & limit.in_project(name));
-        let projects: BTreeMap<_, _> =
-            self.project_needs.keys().chain(limit.project_needs.keys()).map(common_needs).collect();
+        let projects: BTreeMap<_, _> = self
+            .needs_granted_by_project
+            .keys()
+            .chain(limit.needs_granted_by_project.keys())
+            .map(common_needs)
+            .collect();
         let server = self.server_needs & limit.server_needs;
-        // `Need::Tenancy` is the right to manage restricted projects.
-        let both_manage_projects = self.has_anywhere(Need::Tenancy) && limit.has_anywhere(Need::Tenancy);
+        // `Need::ManageTenants` is the right to manage restricted projects.
+        let both_manage_projects = self.has_anywhere(Need::ManageTenants) && limit.has_anywhere(Need::ManageTenants);
         let needs_of_all_roles = if both_manage_projects { server | Role::ProjectManager.needs() } else { server };
         let needs_of_all_roles =
             projects.values().fold(needs_of_all_roles, |needs_of_all_roles, needs| needs_of_all_roles | *needs);
         Rights {
             server_needs: server,
-            project_needs: projects,
+            needs_granted_by_project: projects,
             needs_of_all_roles,
             can_view_metrics: self.can_view_metrics && limit.can_view_metrics,
             expires_at: limit.expires_at,

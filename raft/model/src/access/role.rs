@@ -35,15 +35,15 @@ impl Role {
     }
 
     /// Returns the needs that the role grants in each project to which it applies. Needs are ordered, and a role has
-    /// all of them up to its highest. `Need::Protect` is the right to create and restore snapshots and backups,
-    /// `Need::Recover` the right to rebuild instances, and `Need::Tenancy` the right to manage restricted projects.
+    /// all of them up to its highest. `Need::SnapshotsAndBackups` is the right to create and restore snapshots and backups,
+    /// `Need::Rebuild` the right to rebuild instances, and `Need::ManageTenants` the right to manage restricted projects.
     pub fn needs(self) -> Needs {
         Needs::up_to(match self {
-            Role::Admin => Need::Cluster,
-            Role::ProjectManager => Need::Tenancy,
+            Role::Admin => Need::EditCluster,
+            Role::ProjectManager => Need::ManageTenants,
             Role::Operator => Need::Edit,
-            Role::Customer => Need::Recover,
-            Role::CanOperateInstances => Need::Protect,
+            Role::Customer => Need::Rebuild,
+            Role::CanOperateInstances => Need::SnapshotsAndBackups,
             Role::Viewer => Need::View,
             Role::CanViewMetrics => Need::Nothing,
         })

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use basalt_schema::generation::{Expect, Generation, Timestamp};
 use basalt_schema::id::Fingerprint;
 
-use super::identity::{Bearer, Local, MAX_OIDC_USERS_WITHOUT_GROUPS, Oidc};
+use super::identity::{Bearer, LocalCredentials, MAX_OIDC_USERS_WITHOUT_GROUPS, Oidc};
 use super::*;
 
 /// Has the restricted projects `a` and `b`, and no certificate.
@@ -83,13 +83,13 @@ fn a_token_never_has_more_than_its_maker_has_now() {
     let mut access = with_groups();
     let user = IdentityId::new(Method::Local, "user");
     let [first, second] = ["first", "second"].map(|name| IdentityId::new(Method::Bearer, name));
-    apply(&mut access, &add(&user, "admins", Credential::Local(Local::default())));
+    apply(&mut access, &add(&user, "admins", Credential::Local(LocalCredentials::default())));
     apply(&mut access, &add(&first, "panel", token(&user, 100)));
     apply(&mut access, &add(&second, "admins", token(&first, 0)));
     let rights = access.rights(&second, &Tenants, Timestamp(99)).unwrap();
     assert!(
-        rights.has_in_project(Need::Tenancy, &project("b"))
-            && rights.has_anywhere(Need::Tenancy)
+        rights.has_in_project(Need::ManageTenants, &project("b"))
+            && rights.has_anywhere(Need::ManageTenants)
             && !rights.has_on_server(Need::View)
     );
     assert_eq!(rights.expires_at, Some(Timestamp(100)));

@@ -37,7 +37,7 @@ pub(super) fn update_instance_addresses(state: &mut ClusterState, instance: &Ins
     if state.nic_addresses.is_empty() && !state.networks.values().any(port::has_stored_addresses) {
         return Ok(());
     }
-    let ports = port::addressed_ports_of(state, instance);
+    let ports = port::ports_with_stored_addresses(state, instance);
     let mut addresses: Vec<(InterfaceKey, NicAddress)> = Vec::new();
     for port in &ports {
         let interface = (instance.id, port.device.clone());
@@ -209,7 +209,7 @@ pub(super) fn allocate(state: &mut ClusterState, allocations: &[Allocation]) -> 
 fn validate_allocation(state: &ClusterState, allocation: &Allocation) -> Result<(NicAddress, bool), Rejected> {
     let instance =
         state.instances.get(&allocation.instance).ok_or_else(|| not_found("instance", allocation.instance))?;
-    let ports = port::addressed_ports_of(state, instance);
+    let ports = port::ports_with_stored_addresses(state, instance);
     let port = ports.iter().find(|p| p.device == allocation.device && p.network.has_id(&allocation.network));
     let Some(port) = port else {
         let why = format!(
@@ -284,7 +284,7 @@ pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String
     let mut address_count = 0;
     for ((id, device), address) in state.nic_addresses.iter() {
         let instance = state.instances.get(id);
-        let ports = instance.map(|i| port::addressed_ports_of(state, i)).unwrap_or_default();
+        let ports = instance.map(|i| port::ports_with_stored_addresses(state, i)).unwrap_or_default();
         let is_valid = ports.iter().any(|p| {
             let subnet4 = p.network.subnet4();
             let subnet6 = p.network.subnet6();

@@ -4,7 +4,7 @@
 
 use super::{Outcome, invalid, next_generation, not_found};
 use crate::backup::Options;
-use crate::backup_target::{self, BackupTarget, OBJECT_TYPE, Run, Series};
+use crate::backup_target::{self, BackupAttempt, BackupTarget, OBJECT_TYPE, Series};
 use crate::change::{Change, ProjectObject};
 use crate::command::{BackupCommand, BackupTargetCommand};
 use crate::generation::Expect;
@@ -26,7 +26,7 @@ impl Change for BackupTargetCommand {
                 begin(state, (*volume, backup_target.clone()), *id, *at)
             }
             BackupTargetCommand::End { backup_target, volume, id, at, failure } => {
-                let attempt = Run { id: *id, ended_at: *at, failure: failure.clone() };
+                let attempt = BackupAttempt { id: *id, ended_at: *at, failure: failure.clone() };
                 end(state, &(*volume, backup_target.clone()), attempt);
                 Ok(())
             }
@@ -161,7 +161,7 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
 }
 
 /// Records the result of the backup in progress. A duplicate or late result changes nothing.
-fn end(state: &mut ClusterState, key: &Key, run: Run) {
+fn end(state: &mut ClusterState, key: &Key, run: BackupAttempt) {
     let Some(series) = state.backup_series.get_mut(key).filter(|series| series.running_backup_id == Some(run.id))
     else {
         return;

@@ -57,7 +57,7 @@ impl Change for ClusterCommand {
                             // Upgrade the stored state: give restricted projects a default `restricted.networks.access`
                             // and limits on the numbers of their objects, and remove the private keys that release
                             // 0.1.0 stored in certificates.
-                            crate::restriction::set_default_access_for_all(state);
+                            crate::restriction::set_default_network_access_for_all(state);
                             crate::quota::add_count_limits_to_all(state);
                             crate::exposed_keys::remove_private_keys(state);
                         }

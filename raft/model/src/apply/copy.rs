@@ -14,7 +14,7 @@ pub(super) fn check(state: &ClusterState, instance: &Instance, copy: &CopyOf) ->
     if !source.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", source.name)));
     }
-    if let Some(work) = source.content_job_description() {
+    if let Some(work) = source.job_in_progress_description() {
         return Err(Rejected::Busy(format!("instance {} {work}", source.name)));
     }
     let find_ready_snapshot = |id: &SnapshotId| {

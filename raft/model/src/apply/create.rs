@@ -7,7 +7,7 @@ use super::spec::check_spec;
 use super::{Outcome, already_exists, invalid, not_found};
 use crate::instance::{Instance, Intent, Origin, PendingWork, Placement, Run};
 use crate::snapshot::{Snapshot, Stage};
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::{ClusterState, Epoch, Generation, Rejected, VolumeId};
 
 /// Whether an earlier attempt of the same command has already created the instance. The proposer retries when it does
@@ -48,11 +48,11 @@ pub(super) fn create(state: &mut ClusterState, instance: &Instance) -> Outcome {
     }
     let incoming_snapshots = snapshots_to_copy(state, instance)?;
     match &instance.placement_target {
-        Target::Any => {}
-        Target::Member(name) if state.members.values().any(|m| m.name == *name) => {}
-        Target::Member(name) => return Err(not_found("member", name)),
-        Target::Group(name) if state.cluster_groups.contains_key(name) => {}
-        Target::Group(name) => return Err(not_found("cluster group", name)),
+        PlacementTarget::Any => {}
+        PlacementTarget::Member(name) if state.members.values().any(|m| m.name == *name) => {}
+        PlacementTarget::Member(name) => return Err(not_found("member", name)),
+        PlacementTarget::Group(name) if state.cluster_groups.contains_key(name) => {}
+        PlacementTarget::Group(name) => return Err(not_found("cluster group", name)),
     }
     store_instance(
         state,
@@ -125,7 +125,7 @@ fn store_instance(state: &mut ClusterState, instance: Instance, incoming_snapsho
         ..instance
     };
     let is_starting = new_instance.desired_run.intent == Intent::Running;
-    super::volume::check_usable(state, &new_instance, is_starting)?;
+    super::volume::check_instance_can_use_volumes(state, &new_instance, is_starting)?;
     super::address::update_instance_addresses(state, &new_instance)?;
     // Record the incoming snapshots. If the instance is a copy, this also protects its source from removal.
     super::copy::begin(state, &new_instance, incoming_snapshots);

@@ -1,9 +1,9 @@
 //! Applies the steps of evacuations. The leader plans the steps; apply only checks that they match the state that they
 //! were planned for. An order is a user's request to evacuate or restore a member.
 
-use super::evacuation_mark::update_evacuation_mark;
+use super::evacuation_mark::update_evacuation_origin_key;
 use super::lookup::{find_active_instance, find_instance_mut};
-use super::run::set_run;
+use super::run::set_desired_run;
 use super::{Outcome, not_found};
 use crate::command::EvacuationStep;
 use crate::evacuation::{Order, Stage, Task};
@@ -62,10 +62,10 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.ordered_at)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
-    // `set_run` can reject the command, and a rejected command must change nothing, so it precedes all other changes.
+    // `set_desired_run` can reject the command, and a rejected command must change nothing, so it precedes all other changes.
     if let Some((intent, stop_mode)) = step.run_request {
         let restart = false;
-        set_run(state, id, intent, restart, stop_mode, step.at)?;
+        set_desired_run(state, id, intent, restart, stop_mode, step.at)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     if step
@@ -78,5 +78,5 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     instance.pending.evacuation = step.next_evacuation.clone();
     drop(instance);
     // The mark is a volatile key that shows clients from which member the instance was evacuated.
-    update_evacuation_mark(state, id)
+    update_evacuation_origin_key(state, id)
 }

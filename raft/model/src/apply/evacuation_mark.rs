@@ -7,7 +7,7 @@ use crate::{ClusterState, InstanceId};
 
 /// Sets the instance's `volatile.evacuate.origin` (`ORIGIN_KEY`) to the member from which it was evacuated, or removes
 /// the key if there is none. This overwrites anything that a user wrote there.
-pub(super) fn update_evacuation_mark(state: &mut ClusterState, id: InstanceId) -> Outcome {
+pub(super) fn update_evacuation_origin_key(state: &mut ClusterState, id: InstanceId) -> Outcome {
     // If the instance is missing, `find_instance_mut` provides the error.
     let Some(old_instance) = state.instances.get(&id) else { return find_instance_mut(state, id).map(drop) };
     let origin =

@@ -1,6 +1,6 @@
 //! Applies the commands of failover, in which another member takes over the instances of a lost member.
 //!
-//! A `Round` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
+//! A `DecisionRound` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
 //! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is the epoch of a volume that a
 //! lost owner still holds, and which may contain changes that the standby copy lacks.
 //!
@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::evacuation_mark::update_evacuation_mark;
+use super::evacuation_mark::update_evacuation_origin_key;
 use super::lookup::{check_member_active, find_active_instance, find_at_epoch, find_instance_mut};
 use super::relocate::{check_volumes_on_target, find_move, transfer_ownership};
 use super::volume::attached_move;
@@ -17,11 +17,11 @@ use super::{Outcome, group_move, invalid, not_found};
 use crate::change::{Change, ProjectObject};
 use crate::command::FailoverCommand;
 use crate::evacuation::Evacuation;
-use crate::failover::Round;
+use crate::failover::DecisionRound;
 use crate::instance::{Instance, Intent, Live, LiveStage, Move, MovePlan, Placement, Restore};
 use crate::level::{LEVEL_9, LEVEL_11};
 use crate::member::{Health, PlannedMembers};
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, ProjectName, Rejected, SnapshotId, Timestamp};
 
 /// Maximum number of abandoned epochs that are remembered per volume.
@@ -63,7 +63,7 @@ impl Change for FailoverCommand {
     }
 }
 
-fn begin_round(state: &mut ClusterState, round: Round, lease_ms: u64) -> Outcome {
+fn begin_round(state: &mut ClusterState, round: DecisionRound, lease_ms: u64) -> Outcome {
     let current_failover = &state.failover;
     if round < current_failover.round {
         return Err(Rejected::Stale("another leader decides about failover".into()));
@@ -95,7 +95,7 @@ fn fence(state: &mut ClusterState, node: NodeId, fenced_at: Timestamp, planned_m
     Ok(())
 }
 
-fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: NodeId, round: Round) -> Outcome {
+fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: NodeId, round: DecisionRound) -> Outcome {
     if round != state.failover.round {
         return Err(Rejected::Stale("another round of decisions has begun".into()));
     }
@@ -161,7 +161,7 @@ fn takeover_plan(state: &ClusterState, instance: &Instance, new_owner: NodeId) -
     let Instance { placement_target: target, project, name, spec, pending, .. } = instance.clone();
     let target = match (pending.evacuation, target, state.members.get(&new_owner)) {
         (Some(evacuation), ..) if evacuation.origin_member == new_owner => evacuation.original_placement_target,
-        (_, Target::Member(_), Some(member)) => Target::Member(member.name.clone()),
+        (_, PlacementTarget::Member(_), Some(member)) => PlacementTarget::Member(member.name.clone()),
         (_, target, _) => target,
     };
     MovePlan { placement_target: target, project, name, spec }
@@ -242,7 +242,7 @@ fn continue_from_copy(
     }
     drop(instance);
     // Set or remove the key `volatile.evacuate.origin` to match `pending.evacuation`.
-    update_evacuation_mark(state, id)?;
+    update_evacuation_origin_key(state, id)?;
     if repeated_restore.is_none() {
         // A pending restore ends as failed: standby copies are not updated during a restore, so the instance has the
         // content from before the restore.

@@ -83,7 +83,7 @@ impl Change for ImageCommand {
         let level_for = |project: &ProjectName| 1 + u32::from(!project.is_default());
         match self {
             ImageCommand::Add(image) if image.tenant_project.is_some() => LEVEL_10,
-            ImageCommand::Add(image) if image.needs_level_2() => 2,
+            ImageCommand::Add(image) if image.needs_feature_level_2() => 2,
             ImageCommand::Add(image) => level_for(&image.project),
             ImageCommand::Update { image: id, .. } | ImageCommand::Remove(id) => level_for(&id.project),
             ImageCommand::SetAlias { alias, .. } => level_for(&alias.project),
@@ -289,7 +289,9 @@ pub(super) fn check_feature_change(
     let instance = instance.map(|i| format!("instance {}", i.name));
     let describe_image = || state.images_of(project).next().map(|image| format!("image {}", image.fingerprint));
     match instance.or_else(describe_image) {
-        Some(object) => Err(Rejected::Busy(format!("{} cannot be changed: the project has {object}", own::FEATURE))),
+        Some(object) => {
+            Err(Rejected::Busy(format!("{} cannot be changed: the project has {object}", own::OWN_IMAGES_KEY)))
+        }
         None => Ok(()),
     }
 }
@@ -311,7 +313,7 @@ pub(super) fn rename_project(state: &mut ClusterState, name: &ProjectName, to: &
 }
 
 /// Updates the images that a tenant has added, after its project `name` was renamed to `to`, or removed (`None`).
-pub(super) fn change_tenant(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
+pub(super) fn replace_tenant_project(state: &mut ClusterState, name: &ProjectName, to: Option<&ProjectName>) {
     let tenant_images: Vec<Image> =
         state.images.values().filter(|i| i.tenant_project.as_ref() == Some(name)).cloned().collect();
     for image in tenant_images {

@@ -4,7 +4,7 @@ mod invariant;
 
 use super::lookup::{find_active_instance, find_at_epoch, find_instance_mut};
 use super::removal::remove;
-use super::run::{accept_report, set_run, update_saved_memory_size};
+use super::run::{accept_report, set_desired_run, update_saved_memory_size};
 use super::spec::replace_spec;
 use super::{Outcome, already_exists, check_generation, not_found};
 use crate::change::{Change, ProjectObject, Scope, Section};
@@ -36,7 +36,7 @@ impl Change for InstanceCommand {
             }
             InstanceCommand::Rename { id, name } => rename(state, *id, name),
             InstanceCommand::SetRun { id, intent, restart, stop_mode: stop, at: timestamp } => {
-                set_run(state, *id, *intent, *restart, *stop, *timestamp)
+                set_desired_run(state, *id, *intent, *restart, *stop, *timestamp)
             }
             InstanceCommand::Report { id, report } => {
                 accept_report(state, *id, report).and_then(|()| update_saved_memory_size(state, *id))
@@ -95,7 +95,7 @@ impl Change for InstanceCommand {
             }
             InstanceCommand::SetStandbys { id, nodes } => super::standby::set(state, *id, nodes),
             InstanceCommand::SetRunAndMemory { id, intent, memory_action, at: timestamp } => {
-                super::run::set_run_and_memory(state, *id, *intent, *memory_action, *timestamp)
+                super::run::set_desired_run_and_memory_action(state, *id, *intent, *memory_action, *timestamp)
             }
         }
     }
@@ -104,12 +104,12 @@ impl Change for InstanceCommand {
     fn feature_level(&self) -> u32 {
         match self {
             InstanceCommand::Create(instance) => {
-                instance.name.since().max(instance.spec.origin.required_feature_level())
+                instance.name.required_feature_level().max(instance.spec.origin.required_feature_level())
             }
             InstanceCommand::CreateOn { .. } => LEVEL_9,
             InstanceCommand::Recover { .. } | InstanceCommand::ChooseMember { .. } => LEVEL_10,
-            InstanceCommand::Rename { name, .. } => name.since(),
-            InstanceCommand::Move { plan, .. } => plan.name.since().max(2),
+            InstanceCommand::Rename { name, .. } => name.required_feature_level(),
+            InstanceCommand::Move { plan, .. } => plan.name.required_feature_level().max(2),
             InstanceCommand::Place { .. }
             | InstanceCommand::UpdateSpec { .. }
             | InstanceCommand::SetRun { .. }
@@ -258,7 +258,7 @@ fn place(state: &mut ClusterState, id: InstanceId, node: NodeId, epoch: Epoch) -
     if let Some(unplaced_instance) = state.instances.get(&id) {
         let placed_instance = Instance { placement: Placement::On { node, epoch }, ..unplaced_instance.clone() };
         let is_running = false;
-        super::volume::check_usable(state, &placed_instance, is_running)?;
+        super::volume::check_instance_can_use_volumes(state, &placed_instance, is_running)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     match instance.placement {

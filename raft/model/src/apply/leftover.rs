@@ -7,7 +7,7 @@ use crate::{ClusterState, InstanceId, NodeId};
 
 /// Removes a deleted instance if its owner is fenced, and records its disk as a leftover. If the owner is not fenced,
 /// the guest may still be running, so the record stays until the owner has terminated it.
-pub(super) fn remove_if_fenced(state: &mut ClusterState, id: InstanceId) {
+pub(super) fn remove_if_owner_is_fenced(state: &mut ClusterState, id: InstanceId) {
     let deleted_instance = state.instances.get(&id).filter(|instance| instance.desired_run.intent == Intent::Deleted);
     let instance_and_owner = deleted_instance.and_then(|instance| Some((instance, instance.placement.owner()?.0)));
     let Some((instance, node)) = instance_and_owner.filter(|(_, node)| state.is_fenced(*node)) else { return };
@@ -21,7 +21,7 @@ pub(super) fn remove_if_fenced(state: &mut ClusterState, id: InstanceId) {
 /// Removes all deleted instances of a fenced member, and records their disks as leftovers.
 pub(super) fn remove_deleted_on(state: &mut ClusterState, node: NodeId) {
     for id in state.instances_owned_by(node).map(|instance| instance.id).collect::<Vec<_>>() {
-        remove_if_fenced(state, id);
+        remove_if_owner_is_fenced(state, id);
     }
 }
 

@@ -51,8 +51,8 @@ pub(super) fn put_forward(state: &mut ClusterState, id: &NetworkKey, forward: &F
     // The default target address of a forward gets the traffic of all ports that are not listed, so a listed port must
     // not have that target address. Earlier releases accepted such a port, and a forward that has one may keep it.
     if state.feature_level >= LEVEL_9
-        && let Some(port_index) = forward.port_to_default_target()
-        && old_forward.is_none_or(|old_forward| old_forward.port_to_default_target().is_none())
+        && let Some(port_index) = forward.first_port_with_default_target()
+        && old_forward.is_none_or(|old_forward| old_forward.first_port_with_default_target().is_none())
     {
         let why = "is the forward's default target, which gets the traffic of all ports that are not listed";
         return Err(invalid(&format!("ports[{port_index}].target_address"), why));

@@ -268,7 +268,7 @@ fn remove(state: &mut ClusterState, id: NodeId, force: bool) -> Outcome {
     // Any member can own shared volumes. If the one chosen here is offline, the leader reassigns them.
     let new_owner = state.members.keys().copied().find(|other| *other != id);
     for (volume, new_owner) in shared_volumes.iter().filter_map(|volume| Some((volume, new_owner?))) {
-        super::volume::shared::change_holder(state, volume, new_owner);
+        super::volume::shared::change_shared_volume_owner(state, volume, new_owner);
     }
     record_lost_volumes(state, lost_volumes);
     super::relocate::abort_moves_to(state, id, "the member that it was on its way to was removed");

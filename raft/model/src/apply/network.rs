@@ -288,7 +288,11 @@ fn update(state: &mut ClusterState, mut new_network: Network, leases: &[Allocati
 fn check_uplink_users(new_state: &ClusterState, uplink: &Network) -> Outcome {
     for network in new_state.networks.values().filter(|n| n.uplink() == Some(uplink.id())) {
         let busy_error = |why: String| {
-            Rejected::Busy(format!("network {} is used by {}: {why}", uplink.name, network.describe_for(uplink)))
+            Rejected::Busy(format!(
+                "network {} is used by {}: {why}",
+                uplink.name,
+                network.describe_to_users_of(uplink)
+            ))
         };
         check::check_network(new_state, network).map_err(|e| busy_error(e.to_string()))?;
         if let Some(ip) = network.router_address.ipv4 {
@@ -309,7 +313,7 @@ fn check_unused(state: &ClusterState, id: &NetworkKey) -> Outcome {
             let why = format!(
                 "network {name} is the target of peer {} of {}",
                 peer.name,
-                other_network.describe_for(network)
+                other_network.describe_to_users_of(network)
             );
             return Err(Rejected::Busy(why));
         }

@@ -51,7 +51,7 @@ impl Change for PoolCommand {
                 let deletion_message = volume.map(|volume| {
                     format!("storage volume {} in storage pool {name} is still being deleted", volume.name)
                 });
-                let user = state.pool_user_urls(name).into_iter().next();
+                let user = state.urls_of_objects_using_pool(name).into_iter().next();
                 match user.map(|user| format!("storage pool {name} is used by {user}")).or(deletion_message) {
                     Some(why) => return Err(Rejected::Busy(why)),
                     None => state.pools.remove(name),

@@ -10,7 +10,7 @@ use crate::instance::Devices;
 use crate::keys::disk;
 use crate::level::{LEVEL_9, LEVEL_10};
 use crate::network::nic::fixed;
-use crate::profile::{FEATURE, Profile};
+use crate::profile::{OWN_PROFILES_KEY, Profile};
 use crate::snapshot::Snapshot;
 use crate::{ClusterState, Generation, ProfileName, ProjectName, Rejected, held_device};
 
@@ -23,7 +23,7 @@ impl Change for ProfileCommand {
                     return Err(not_found("project", &profile.project));
                 }
                 if state.profile_project(&profile.project) != profile.project {
-                    let why = format!("{} has no profiles of its own: {FEATURE} is false", profile.project);
+                    let why = format!("{} has no profiles of its own: {OWN_PROFILES_KEY} is false", profile.project);
                     return Err(invalid("project", why));
                 }
                 if state.profiles.contains_key(&key) {
@@ -109,20 +109,20 @@ fn update(state: &mut ClusterState, key: (ProjectName, ProfileName), new_profile
     let mut new_state = state.clone();
     new_state.profiles.insert(key.clone(), new_profile.clone());
     let (project, name) = &key;
-    for instance in state.profile_users(project, name) {
+    for instance in state.instances_using_profile(project, name) {
         new_state.instances.mark_changed(instance.id);
     }
     if old_devices != new_profile.devices {
         check_devices(&new_state, &new_profile.project, &new_profile.devices)?;
         check_changed_devices(&new_state, &new_profile, &old_devices)?;
-        let instances: Vec<_> = state.profile_users(project, name).cloned().collect();
+        let instances: Vec<_> = state.instances_using_profile(project, name).cloned().collect();
         for instance in instances {
             if state.feature_level >= LEVEL_10 {
                 // A running microVM holds its disks and interfaces until it stops, so refuse a change that removes one.
-                held_device::check_profile_user(state, &new_state, &instance)?;
+                held_device::check_profile_change(state, &new_state, &instance)?;
             }
             check_spec(&new_state, &instance.project, &instance.spec)?;
-            super::volume::check_usable(&new_state, &instance, instance.is_running_or_starting())?;
+            super::volume::check_instance_can_use_volumes(&new_state, &instance, instance.is_running_or_starting())?;
             super::volume::attached_move::check_disks_unchanged(state, &new_state, &instance)?;
             state.check_root_not_shrunk(&instance, &new_state, &instance.project, &instance.spec)?;
             // Checks the fixed addresses that the change gives to the instance's interfaces.
@@ -182,7 +182,7 @@ fn rename(state: &mut ClusterState, project: &ProjectName, name: &ProfileName, t
     }
     state.profiles.remove(&key);
     state.profiles.insert(new_key, Profile { name: to.clone(), ..profile });
-    let users: Vec<_> = state.profile_users(project, name).cloned().collect();
+    let users: Vec<_> = state.instances_using_profile(project, name).cloned().collect();
     for mut instance in users {
         for profile_name in instance.spec.profiles.iter_mut().filter(|p| *p == name) {
             *profile_name = to.clone();
@@ -223,7 +223,7 @@ fn remove(state: &mut ClusterState, project: &ProjectName, name: &ProfileName) -
     if !state.profiles.contains_key(&key) {
         return Err(not_found("profile", name));
     }
-    if let Some(user) = state.profile_users(project, name).next() {
+    if let Some(user) = state.instances_using_profile(project, name).next() {
         return Err(Rejected::Busy(format!("profile {name} is used by instance {}", user.name)));
     }
     state.profiles.remove(&key);

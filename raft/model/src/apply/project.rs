@@ -62,7 +62,7 @@ impl Change for ProjectCommand {
                 }
                 state.profiles.retain(|(project, _), _| project != name);
                 state.projects.remove(name);
-                super::image::change_tenant(state, name, None);
+                super::image::replace_tenant_project(state, name, None);
                 update_grants(state, name, None);
                 Ok(())
             }
@@ -92,9 +92,10 @@ impl Change for ProjectCommand {
             }
             ProjectCommand::Add(Project { config, .. }) | ProjectCommand::Update { config, .. } => {
                 let features =
-                    [own::FEATURE, profile::FEATURE, zone::FEATURE, image::own::FEATURE].map(|key| key.name());
+                    [own::OWN_NETWORKS_KEY, profile::OWN_PROFILES_KEY, zone::OWN_ZONES_KEY, image::own::OWN_IMAGES_KEY]
+                        .map(|key| key.name());
                 let has_feature_key = features.iter().any(|key| config.contains_key(*key));
-                if has_feature_key || crate::quota::enforced_from_level_2(config) { 2 } else { 1 }
+                if has_feature_key || crate::quota::has_keys_enforced_from_level_2(config) { 2 } else { 1 }
             }
             ProjectCommand::Rename { .. } | ProjectCommand::Remove(_) => 1,
             ProjectCommand::SetTrafficExcess { .. } => LEVEL_10,
@@ -167,7 +168,7 @@ fn update(state: &mut ClusterState, new_project: Project, switches_networks: boo
     }
     for profile in new_state.profiles.values().filter(|profile| switches_networks && profile.project == *name) {
         let busy_error = |why: Rejected| {
-            Rejected::Busy(format!("{} cannot be changed for profile {}: {why}", own::FEATURE, profile.name))
+            Rejected::Busy(format!("{} cannot be changed for profile {}: {why}", own::OWN_NETWORKS_KEY, profile.name))
         };
         check_devices(&new_state, name, &profile.devices).map_err(busy_error)?;
     }
@@ -190,7 +191,10 @@ fn update(state: &mut ClusterState, new_project: Project, switches_networks: boo
 fn switch_profiles(state: &mut ClusterState, name: &ProjectName) -> Outcome {
     let instance = state.instances.values().find(|i| i.project == *name).map(|i| format!("instance {}", i.name));
     if let Some(object) = instance.or_else(|| describe_own_profile(state, name)) {
-        return Err(Rejected::Busy(format!("{} cannot be changed: the project has {object}", profile::FEATURE)));
+        return Err(Rejected::Busy(format!(
+            "{} cannot be changed: the project has {object}",
+            profile::OWN_PROFILES_KEY
+        )));
     }
     if state.profile_project(name) == *name {
         add_default_profile(state, name)
@@ -217,7 +221,10 @@ fn check_no_network_users(state: &ClusterState, name: &ProjectName) -> Outcome {
         Some(object) => {
             let object_type = object.object_type;
             let name = &object.name;
-            Err(Rejected::Busy(format!("{} cannot be changed: the project has {object_type} {name}", own::FEATURE)))
+            Err(Rejected::Busy(format!(
+                "{} cannot be changed: the project has {object_type} {name}",
+                own::OWN_NETWORKS_KEY
+            )))
         }
         None => Ok(()),
     }
@@ -261,7 +268,7 @@ fn rename(state: &mut ClusterState, name: &ProjectName, to: &ProjectName) -> Out
     state.projects.remove(name);
     state.projects.insert(to.clone(), Project { name: to.clone(), ..project });
     super::image::rename_project(state, name, to);
-    super::image::change_tenant(state, name, Some(to));
+    super::image::replace_tenant_project(state, name, Some(to));
     update_grants(state, name, Some(to));
     Ok(())
 }

@@ -77,7 +77,7 @@ pub(super) fn begin(
     instance.desired_run.intent = Intent::Stopped;
     instance.desired_run.request_number += 1;
     drop(instance);
-    evacuation_mark::update_evacuation_mark(state, id)
+    evacuation_mark::update_evacuation_origin_key(state, id)
 }
 
 /// Returns the root file system to keep until the new one is complete: the current one, or the one that an unfinished
@@ -138,7 +138,7 @@ pub(super) fn check_idle(state: &ClusterState, instance: &Instance) -> Outcome {
     if !instance.is_settled() || !matches!(instance.phase(), Some(Phase::Stopped | Phase::Failed)) {
         return busy_error("must be stopped for its root file system to be made again");
     }
-    if let Some(job) = instance.content_job_description() {
+    if let Some(job) = instance.job_in_progress_description() {
         return busy_error(job);
     }
     if instance.pending.evacuation.as_ref().is_some_and(Evacuation::is_in_progress) {
@@ -174,6 +174,6 @@ fn instance_after_rebuild(state: &ClusterState, old_instance: &Instance, spec: &
     }
     let planned_instance = Instance { spec: new_spec, ..old_instance.clone() };
     let is_running = false;
-    super::volume::check_usable(state, &planned_instance, is_running)?;
+    super::volume::check_instance_can_use_volumes(state, &planned_instance, is_running)?;
     Ok(planned_instance)
 }

@@ -10,7 +10,7 @@
 //! A live migration has a [`LiveStage`]. It begins with `Copying`, the precopy. `Sent` means that a paused VM's memory
 //! has arrived on the target. A failover is recorded as a move in stage `Lost`.
 
-use super::evacuation_mark::update_evacuation_mark;
+use super::evacuation_mark::update_evacuation_origin_key;
 use super::lookup::{check_member_active, find_active_instance, find_instance_mut};
 use super::spec::{check_same_kind_and_origin, check_spec, remove_stale_interface_keys, with_volatile_keys};
 use super::volume::attached_move;
@@ -20,7 +20,7 @@ use crate::instance::{Instance, Live, LiveStage, Move, MovePlan, Phase, Placed, 
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::reason::Reason;
 use crate::snapshot::Stage;
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::volume::CustomVolume;
 use crate::{ClusterState, Epoch, Generation, InstanceId, NodeId, Rejected, Timestamp, VolumeId};
 
@@ -86,7 +86,7 @@ pub(super) fn begin(
     // feature level 9, the record is removed when the move begins, and so even if the move fails.
     if is_evacuated(&old_instance) && state.feature_level < LEVEL_9 {
         find_instance_mut(state, id)?.pending.evacuation = None;
-        update_evacuation_mark(state, id)?;
+        update_evacuation_origin_key(state, id)?;
     }
     if target_node == Some(source_node) && is_same_pool {
         apply_plan(state, &old_instance, plan)?;
@@ -133,7 +133,7 @@ fn begin_group(state: &mut ClusterState, first_instance: &Instance, target_node:
         // original one back, and an instance that leaves cannot stay bound to one member.
         let placement_target = match (pending.evacuation, placement_target) {
             (Some(evacuation), _) if evacuation.origin_member == target_node => evacuation.original_placement_target,
-            (_, Target::Member(_)) => Target::Any,
+            (_, PlacementTarget::Member(_)) => PlacementTarget::Any,
             (_, unchanged) => unchanged,
         };
         MovePlan { placement_target, project, name, spec }
@@ -154,7 +154,7 @@ fn check_can_move(state: &ClusterState, instance: &Instance, is_live: bool) -> O
         false if !is_stopped => return busy_error("must be stopped to be moved"),
         true | false => {}
     }
-    if let Some(job) = instance.content_job_description() {
+    if let Some(job) = instance.job_in_progress_description() {
         return busy_error(job);
     }
     if state.snapshots_of_instance(instance.id).any(|s| s.stage == Stage::Pending) {
@@ -193,7 +193,7 @@ pub(super) fn check_volumes_on_target(
     let planned_instance = Instance { project, spec, placement, ..instance.clone() };
     super::volume::check_none_left_behind(&new_state, instance, &planned_instance)?;
     let is_running = false;
-    super::volume::check_usable(&new_state, &planned_instance, is_running)
+    super::volume::check_instance_can_use_volumes(&new_state, &planned_instance, is_running)
 }
 
 /// Whether the instance has been evacuated, and is not being stopped, moved or started at present because a member is
@@ -232,7 +232,7 @@ fn apply_plan(state: &mut ClusterState, old_instance: &Instance, plan: &MovePlan
         // Drops the cloud-init instance ID, so that the guest applies its new host name at the next start.
         super::renamed::reset_cloud_init_id(state, old_instance.id);
     }
-    update_evacuation_mark(state, old_instance.id)
+    update_evacuation_origin_key(state, old_instance.id)
 }
 
 /// Returns the move with this target epoch, and its instance.
@@ -297,7 +297,7 @@ pub(super) fn advance(state: &mut ClusterState, id: InstanceId, target_epoch: Ep
 
 /// Turns a live migration into a cold one, because the guest has stopped during the precopy. The guest is not started
 /// on the target, even if the move is part of an evacuation.
-pub(super) fn handle_guest_exit(instance: &mut Instance) {
+pub(super) fn make_live_migration_cold(instance: &mut Instance) {
     if let Placement::Moving(current_move) = &mut instance.placement
         && current_move.stage() == Some(LiveStage::Copying)
     {

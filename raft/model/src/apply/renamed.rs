@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::backup::Subject;
-use crate::device::{is_volume, set_volume};
+use crate::device::{refers_to_volume, set_volume};
 use crate::evacuation::ORIGIN_KEY;
 use crate::instance::{Instance, Placement, Spec};
 use crate::keys::instance::VOLATILE_CLOUD_INIT_INSTANCE_ID;
@@ -17,7 +17,7 @@ use crate::keys::project::{
     RESTRICTED_CLUSTER_GROUPS, RESTRICTED_NETWORKS_ACCESS, RESTRICTED_NETWORKS_SUBNETS, RESTRICTED_NETWORKS_UPLINKS,
 };
 use crate::level::{LEVEL_10, LEVEL_11};
-use crate::target::Target;
+use crate::target::PlacementTarget;
 use crate::volume::CustomVolume;
 use crate::{
     AclKey, AclName, ClusterState, GroupName, InstanceId, MemberName, NetworkKey, NetworkName, ProfileName, ProjectName,
@@ -33,13 +33,13 @@ pub(super) fn update_group_references(state: &mut ClusterState, name: &GroupName
         let Some(list) = project.config.get_mut(key) else { continue };
         let mut groups: Vec<&str> = list.split(',').map(str::trim).collect();
         if groups.contains(&name.as_str()) {
-            replace(&mut groups, &name.as_str(), &to.as_str());
+            replace_all(&mut groups, &name.as_str(), &to.as_str());
             *list = groups.join(",");
             project.generation = project.generation.next();
             state.projects.insert(project.name.clone(), project);
         }
     }
-    replace_placement_target(state, &Target::Group(name.clone()), &Target::Group(to.clone()));
+    replace_placement_target(state, &PlacementTarget::Group(name.clone()), &PlacementTarget::Group(to.clone()));
 }
 
 /// Renames a member in `volatile.evacuate.origin` (`ORIGIN_KEY`) of evacuated instances, and in placement targets.
@@ -50,7 +50,7 @@ pub(super) fn update_member_references(state: &mut ClusterState, name: MemberNam
         });
     }
     if state.feature_level >= LEVEL_10 {
-        replace_placement_target(state, &Target::Member(name), &Target::Member(to.clone()));
+        replace_placement_target(state, &PlacementTarget::Member(name), &PlacementTarget::Member(to.clone()));
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) fn update_profile_references(
     let is_affected = |using_project: &ProjectName| old_state.profile_project(using_project) == *project;
     for mut image in old_state.images.values().filter(|image| is_affected(&image.project)).cloned() {
         if let Some(profiles) = image.profiles.as_mut().filter(|profiles| profiles.contains(name)) {
-            replace(profiles, name, to);
+            replace_all(profiles, name, to);
             state.images.insert(image.id(), image);
         }
     }
@@ -77,17 +77,17 @@ pub(super) fn update_profile_references(
         if let Some(former_spec) = &mut instance.pending.spec_before_restore
             && is_affected(&instance.project)
         {
-            replace(&mut former_spec.profiles, name, to);
+            replace_all(&mut former_spec.profiles, name, to);
         }
         if let Placement::Moving(current_move) = &mut instance.placement
             && is_affected(&current_move.plan.project)
         {
-            replace(&mut current_move.plan.spec.profiles, name, to);
+            replace_all(&mut current_move.plan.spec.profiles, name, to);
         }
     });
     change_saved_specs(state, |using_project, spec| {
         if is_affected(using_project) {
-            replace(&mut spec.profiles, name, to);
+            replace_all(&mut spec.profiles, name, to);
         }
     });
 }
@@ -150,7 +150,7 @@ pub(super) fn update_volume_references(state: &mut ClusterState, old_volume: &Cu
     change_saved_specs(state, |using_project, spec| {
         if old_state.volume_project(using_project) == old_volume.project {
             for device in
-                spec.devices.values_mut().filter(|device| is_volume(device, &old_volume.pool, &old_volume.name))
+                spec.devices.values_mut().filter(|device| refers_to_volume(device, &old_volume.pool, &old_volume.name))
             {
                 set_volume(device, &new_volume.pool, &new_volume.name);
             }
@@ -217,11 +217,11 @@ pub(super) fn reset_cloud_init_id(state: &mut ClusterState, id: InstanceId) {
     }
 }
 
-fn replace_placement_target(state: &mut ClusterState, old_target: &Target, new_target: &Target) {
+fn replace_placement_target(state: &mut ClusterState, old_target: &PlacementTarget, new_target: &PlacementTarget) {
     change_instances(state, |instance| {
-        replace(std::slice::from_mut(&mut instance.placement_target), old_target, new_target);
+        replace_all(std::slice::from_mut(&mut instance.placement_target), old_target, new_target);
         if let Placement::Moving(current_move) = &mut instance.placement {
-            replace(std::slice::from_mut(&mut current_move.plan.placement_target), old_target, new_target);
+            replace_all(std::slice::from_mut(&mut current_move.plan.placement_target), old_target, new_target);
         }
     });
 }
@@ -238,6 +238,6 @@ fn change_instances(state: &mut ClusterState, change: impl Fn(&mut Instance)) {
     }
 }
 
-fn replace<T: Clone + PartialEq>(items: &mut [T], old: &T, new: &T) {
+fn replace_all<T: Clone + PartialEq>(items: &mut [T], old: &T, new: &T) {
     items.iter_mut().filter(|item| **item == *old).for_each(|item| item.clone_from(new));
 }

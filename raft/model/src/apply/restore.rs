@@ -33,7 +33,7 @@ pub(super) fn begin(
     if !source_snapshot.is_ready() {
         return Err(Rejected::Busy(format!("snapshot {} is not ready", source_snapshot.name)));
     }
-    if let Some(job) = old_instance.content_job_description() {
+    if let Some(job) = old_instance.job_in_progress_description() {
         return Err(Rejected::Busy(format!("instance {name} {job}")));
     }
     if state.snapshots_of_instance(id).any(|s| s.stage == Stage::Pending) {

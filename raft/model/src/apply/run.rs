@@ -8,7 +8,7 @@ use crate::{ClusterState, InstanceId, Rejected, Timestamp, keys, quota};
 
 /// Records a request to start, stop, freeze or delete an instance. `run.request_number` counts such requests, and
 /// `run.start_number` those that need a newly started guest.
-pub(super) fn set_run(
+pub(super) fn set_desired_run(
     state: &mut ClusterState,
     id: InstanceId,
     intent: Intent,
@@ -23,7 +23,7 @@ pub(super) fn set_run(
         && let Some(old_instance) = state.instances.get(&id)
     {
         let is_starting = true;
-        super::volume::check_usable(state, old_instance, is_starting)?;
+        super::volume::check_instance_can_use_volumes(state, old_instance, is_starting)?;
     }
     let mut instance = find_instance_mut(state, id)?;
     if let Placement::Moving(current_move) = &instance.placement {
@@ -33,7 +33,7 @@ pub(super) fn set_run(
         return match intent {
             Intent::Deleted => {
                 drop(instance);
-                super::leftover::remove_if_fenced(state, id);
+                super::leftover::remove_if_owner_is_fenced(state, id);
                 Ok(())
             }
             Intent::Stopped | Intent::Running | Intent::Frozen => {
@@ -72,14 +72,14 @@ pub(super) fn set_run(
     }
     drop(instance);
     if intent == Intent::Deleted {
-        super::leftover::remove_if_fenced(state, id);
+        super::leftover::remove_if_owner_is_fenced(state, id);
     }
     Ok(())
 }
 
-/// Like `set_run`, for a request that also saves a VM's memory at its stop, or deletes saved memory at its start. The
+/// Like `set_desired_run`, for a request that also saves a VM's memory at its stop, or deletes saved memory at its start. The
 /// size of memory that will be saved is recorded in the configuration, for the project's quota.
-pub(super) fn set_run_and_memory(
+pub(super) fn set_desired_run_and_memory_action(
     state: &mut ClusterState,
     id: InstanceId,
     intent: Intent,
@@ -96,7 +96,7 @@ pub(super) fn set_run_and_memory(
         None
     };
     let restart = false;
-    set_run(state, id, intent, restart, StopMode::default(), requested_at)?;
+    set_desired_run(state, id, intent, restart, StopMode::default(), requested_at)?;
     if let Ok(mut instance) = find_instance_mut(state, id) {
         instance.desired_run.memory_action = memory;
         if let Some(config) = config {
@@ -143,8 +143,8 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
     // If the limits of a running guest were lowered, the quota still counts the earlier, higher limits (the retained
     // resources) until the guest has stopped or restarted.
     quota::release_retained(&mut instance);
-    if !report.phase.is_running_or_frozen() && !report.starts_by_itself() {
-        super::relocate::handle_guest_exit(&mut instance);
+    if !report.phase.is_running_or_frozen() && !report.awaits_automatic_start() {
+        super::relocate::make_live_migration_cold(&mut instance);
     }
     // `former_root` is set during a rebuild, and `spec_before_restore` during a restore.
     let is_rebuild_done = has_root_volume && instance.pending.former_root.take().is_some();
@@ -155,7 +155,7 @@ pub(super) fn accept_report(state: &mut ClusterState, id: InstanceId, report: &R
         && instance.pending.last_restore.is_some_and(|restore| report.request_number >= restore.request_number);
     drop(instance);
     if is_newly_created && state.feature_level >= crate::level::LEVEL_10 {
-        super::snapshot_group::keep_restored_volumes(state, id);
+        super::snapshot_group::make_restored_volumes_permanent(state, id);
     }
     if is_restore_done {
         super::restore::end(state, id, report.reason_text().as_deref())?;

@@ -118,7 +118,7 @@ fn create(state: &mut ClusterState, command: &SnapshotCommand) -> Outcome {
     if !source_instance.has_root_volume() {
         return Err(Rejected::Busy(format!("instance {} has no root file system yet", source_instance.name)));
     }
-    if let Some(job) = source_instance.content_job_description() {
+    if let Some(job) = source_instance.job_in_progress_description() {
         return Err(Rejected::Busy(format!("instance {} {job}", source_instance.name)));
     }
     check_name_free(state, (*instance).into(), name)?;

@@ -77,7 +77,7 @@ fn next_stage(root_stage: Option<&Stage>, volume_stage: &Stage) -> Option<Stage>
 
 /// Makes the volumes that were restored for an instance permanent. Called when the instance is first reported as
 /// created. Until then, `VOLATILE_RESTORES` marks them for deletion if the restore is interrupted.
-pub(super) fn keep_restored_volumes(state: &mut ClusterState, instance: InstanceId) {
+pub(super) fn make_restored_volumes_permanent(state: &mut ClusterState, instance: InstanceId) {
     let restored_volumes =
         state.volumes.values().filter(|volume| VOLATILE_RESTORES.of(&volume.config) == Some(instance.0));
     for id in restored_volumes.map(|volume| volume.id).collect::<Vec<VolumeId>>() {

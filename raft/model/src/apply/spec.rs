@@ -142,7 +142,7 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
         if old_pool != new_pool {
             return Err(invalid("devices", "the root disk's pool cannot be changed by an update: move the instance"));
         }
-        super::volume::check_usable(state, &new_instance, old_instance.is_running_or_starting())?;
+        super::volume::check_instance_can_use_volumes(state, &new_instance, old_instance.is_running_or_starting())?;
         remove_stale_interface_keys(state, old_instance, state, &mut new_instance);
         update_instance_addresses(state, &new_instance)?;
         new_spec = new_instance.spec;
@@ -153,7 +153,7 @@ pub(super) fn replace_spec(state: &mut ClusterState, old_instance: &Instance, sp
     drop(instance);
     // The evacuation mark is the key `volatile.evacuate.origin`. Users must not change it, so it is set again from the
     // instance's record.
-    evacuation_mark::update_evacuation_mark(state, old_instance.id)
+    evacuation_mark::update_evacuation_origin_key(state, old_instance.id)
 }
 
 /// Checks the objects that `devices` refer to, and returns the number of root disks. `subject` names the instance or

@@ -22,10 +22,10 @@ use crate::instance::Config;
 use crate::keys::volume::SNAPSHOTS_SCHEDULE;
 use crate::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use crate::snapshot::{Snapshot, VolumeSpec};
-use crate::volume::{COLLECTION, Content, CustomVolume, FEATURE, JobRecord, Origin, Stage, size};
+use crate::volume::{Content, CustomVolume, JobRecord, OWN_VOLUMES_KEY, Origin, POOLS_URL_SEGMENT, Stage, size};
 use crate::{ClusterState, Generation, NodeId, PoolName, ProjectName, Rejected, VolumeId, VolumeName};
 
-pub(super) use user::{check_disk, check_none_left_behind, check_usable};
+pub(super) use user::{check_disk, check_instance_can_use_volumes, check_none_left_behind};
 
 impl Change for VolumeCommand {
     fn apply(&self, state: &mut ClusterState) -> Outcome {
@@ -97,7 +97,7 @@ impl Change for VolumeCommand {
         let to_object = |volume: &CustomVolume| ProjectObject {
             section: Section::Volumes,
             object_type: "storage volume",
-            collection: COLLECTION,
+            collection: POOLS_URL_SEGMENT,
             name: volume.url_suffix(),
             removal_command: Some(VolumeCommand::Delete { id: volume.id }),
         };
@@ -164,7 +164,7 @@ fn create(state: &mut ClusterState, volume: &CustomVolume, snapshots: &[Snapshot
         return Err(not_found("project", &volume.project));
     }
     if state.volume_project(&volume.project) != volume.project {
-        let why = format!("{} has no storage volumes of its own: {FEATURE} is false", volume.project);
+        let why = format!("{} has no storage volumes of its own: {OWN_VOLUMES_KEY} is false", volume.project);
         return Err(invalid("project", why));
     }
     if !state.pools.contains_key(&volume.pool) {
@@ -344,7 +344,7 @@ pub(super) fn check_feature_change(state: &ClusterState, project: &ProjectName, 
     match volume_reason
         .or_else(|| user::describe_user_in_project(state, project).map(|user| format!("uses one in {user}")))
     {
-        Some(why) => Err(Rejected::Busy(format!("{FEATURE} cannot be changed: the project {why}"))),
+        Some(why) => Err(Rejected::Busy(format!("{OWN_VOLUMES_KEY} cannot be changed: the project {why}"))),
         None => Ok(()),
     }
 }

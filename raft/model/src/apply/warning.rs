@@ -1,6 +1,6 @@
 //! Applies the commands that raise, resolve, acknowledge and remove warnings.
 //!
-//! The `Cause` of a warning identifies its problem: the kind of problem, and the affected project, object and member.
+//! The `WarningKey` of a warning identifies its problem: the kind of problem, and the affected project, object and member.
 //! There is at most one warning per cause.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{Outcome, already_exists, invalid, not_found};
 use crate::change::{Change, ProjectObject};
 use crate::command::WarningCommand;
-use crate::warning::{Cause, Status, Warning};
+use crate::warning::{Status, Warning, WarningKey};
 use crate::{ClusterState, ProjectName, Rejected, Timestamp, WarningId};
 
 impl Change for WarningCommand {
@@ -66,7 +66,7 @@ fn find_warning_mut(state: &mut ClusterState, id: WarningId) -> Result<&mut Warn
 }
 
 /// Updates the warning that has this cause, or creates a warning with the id `id` if there is none.
-fn raise(state: &mut ClusterState, id: WarningId, cause: &Cause, message: &str, seen_at: Timestamp) -> Outcome {
+fn raise(state: &mut ClusterState, id: WarningId, cause: &WarningKey, message: &str, seen_at: Timestamp) -> Outcome {
     let existing_id = state.warnings.values().find(|w| w.cause == *cause).map(|w| w.id);
     match existing_id {
         Some(existing_id) => {

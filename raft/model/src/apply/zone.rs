@@ -19,7 +19,7 @@ impl Change for ZoneCommand {
             ZoneCommand::Put { zone, expect } => put(state, zone, *expect),
             ZoneCommand::Remove(name) => {
                 find(state, name)?;
-                if let Some(network_url) = state.zone_user_urls(name).into_iter().next() {
+                if let Some(network_url) = state.urls_of_networks_using_zone(name).into_iter().next() {
                     return Err(Rejected::Taken(format!("network zone {name} is used by {network_url}")));
                 }
                 state.zones.remove(name);
@@ -107,7 +107,7 @@ fn check(state: &ClusterState, zone: &Zone) -> Outcome {
     if state.zone_project(&zone.project) != zone.project {
         return Err(invalid(
             "project",
-            format!("{} has no zones of its own: {} is not set", zone.project, zone::FEATURE.name()),
+            format!("{} has no zones of its own: {} is not set", zone.project, zone::OWN_ZONES_KEY.name()),
         ));
     }
     zone::check(zone, state.feature_level).map_err(|e| invalid(&e.key, e.why))
@@ -119,11 +119,11 @@ pub(super) fn check_feature_change(
     project: &ProjectName,
     config: &BTreeMap<String, String>,
 ) -> Outcome {
-    let has_own_zones = *project == ProjectName::default_project() || zone::FEATURE.of(config);
+    let has_own_zones = *project == ProjectName::default_project() || zone::OWN_ZONES_KEY.of(config);
     match state.zones.values().find(|zone| zone.project == *project) {
         Some(zone) if !has_own_zones => Err(Rejected::Busy(format!(
             "{} cannot be taken away: the project has zone {}",
-            zone::FEATURE.name(),
+            zone::OWN_ZONES_KEY.name(),
             zone.name
         ))),
         Some(_) | None => Ok(()),

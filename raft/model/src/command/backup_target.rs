@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup_target::{BackupTarget, Contents, Verified};
+use crate::backup_target::{BackupTarget, CheckedContents, TrialRestoreResult};
 use crate::generation::Expect;
 use crate::{BackupTargetName, SnapshotId, Timestamp, VolumeId};
 
@@ -44,7 +44,7 @@ pub enum BackupTargetCommand {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
         #[serde(rename = "verified")]
-        trial_result: Verified,
+        trial_result: TrialRestoreResult,
         /// From feature level 10: the id of the backup's series.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         series: Option<VolumeId>,
@@ -57,6 +57,6 @@ pub enum BackupTargetCommand {
         #[serde(rename = "vault")]
         backup_target: BackupTargetName,
         volume: VolumeId,
-        contents: Option<Contents>,
+        contents: Option<CheckedContents>,
     },
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failover::Round;
+use crate::failover::DecisionRound;
 use crate::member::PlannedMembers;
 use crate::{Epoch, InstanceId, NodeId, SnapshotId, Timestamp};
 
@@ -15,7 +15,7 @@ pub enum FailoverCommand {
     /// in transit are refused from now on.
     #[serde(rename = "Begin")]
     BeginRound {
-        round: Round,
+        round: DecisionRound,
         /// Longest lease that the leader will grant, in milliseconds. The first round of a term cannot lower the stored
         /// value, because leases of the former leader may still be running. A later round can lower it.
         #[serde(rename = "lease_ms")]
@@ -48,7 +48,7 @@ pub enum FailoverCommand {
         epoch: Epoch,
         /// The member that takes over.
         to: NodeId,
-        round: Round,
+        round: DecisionRound,
     },
     /// The new owner has created all volumes of the instance group from its standby copies.
     Complete {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::warning::Cause;
+use crate::warning::WarningKey;
 use crate::{Timestamp, WarningId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,7 +11,7 @@ pub enum WarningCommand {
     /// there is no warning about this problem yet.
     Raise {
         id: WarningId,
-        cause: Cause,
+        cause: WarningKey,
         message: String,
         at: Timestamp,
     },

@@ -11,8 +11,8 @@ use crate::member::Health;
 use crate::network::nic::fixed;
 use crate::pool::PoolStatus;
 use crate::reason::Reason;
-use crate::volume::{COLLECTION, CustomVolume, Origin};
-use crate::warning::{Cause, Kind, Status, Warning};
+use crate::volume::{CustomVolume, Origin, POOLS_URL_SEGMENT};
+use crate::warning::{Kind, Status, Warning, WarningKey};
 use crate::{ClusterState, NodeId, Timestamp, VolumeId, WarningId, traffic};
 
 /// Seconds to keep resolved warnings: one day.
@@ -23,18 +23,18 @@ const REPLICATION_GRACE_SECS: u64 = 300;
 const MAX_OTHER_FAILED_TRIALS: usize = 10;
 
 /// Returns the problems visible in the replicated state, with their messages. `voters` are the voting members.
-pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) -> BTreeMap<Cause, String> {
+pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) -> BTreeMap<WarningKey, String> {
     let mut problems = BTreeMap::new();
     for member in state.members.values().filter(|m| m.health != Health::Online) {
         let entity = format!("/1.0/cluster/members/{}", member.name);
-        let cause = Cause { kind: Kind::OfflineMember, project: None, entity, node: Some(member.id) };
+        let cause = WarningKey { kind: Kind::OfflineMember, project: None, entity, node: Some(member.id) };
         problems.insert(cause, format!("Member {} does not answer", member.name));
     }
     for pool in state.pools.values() {
         for (node, status) in &pool.status {
             let PoolStatus::Failed { reason } = status else { continue };
             let entity = format!("/1.0/storage-pools/{}", pool.name);
-            let cause = Cause { kind: Kind::PoolUnavailable, project: None, entity, node: Some(*node) };
+            let cause = WarningKey { kind: Kind::PoolUnavailable, project: None, entity, node: Some(*node) };
             problems.insert(cause, reason.clone());
         }
     }
@@ -53,11 +53,11 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
         let message = message.join("; ");
         let is_deferred_change = state.feature_level >= LEVEL_10 && instance.is_running_or_frozen() && is_deferred;
         let kind = if is_deferred_change { Kind::DeferredChange } else { Kind::InstanceFailure };
-        problems.insert(Cause { kind, project, entity, node }, message);
+        problems.insert(WarningKey { kind, project, entity, node }, message);
     }
     let online_voters = voters.iter().filter(|node| state.is_online(**node)).count();
     if state.members.len() >= 3 && online_voters < 3 {
-        let cause = Cause { kind: Kind::LowVoters, project: None, entity: "/1.0/cluster".into(), node: None };
+        let cause = WarningKey { kind: Kind::LowVoters, project: None, entity: "/1.0/cluster".into(), node: None };
         let advice = "one more failure stops the cluster. Bring back or replace the offline members";
         problems.insert(cause, format!("Only {online_voters} voting members answer: {advice}"));
     }
@@ -73,7 +73,7 @@ pub fn find_problems(state: &ClusterState, voters: &[NodeId], now: Timestamp) ->
 
 /// Keeps the warnings about incomplete copies to LXD or Incus open while their original volumes exist. The member that
 /// sends the copy resolves them.
-fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     for warning in state.warnings.values() {
         let is_open = warning.cause.kind == Kind::IncompleteCopy && warning.status != Status::Resolved;
         // The id of such a warning is the same UUID as the id of the original volume.
@@ -83,7 +83,7 @@ fn add_incomplete_copies(state: &ClusterState, problems: &mut BTreeMap<Cause, St
     }
 }
 
-fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     for project in state.projects.values() {
         let effect = match traffic::over_limit_action(project) {
             None => continue,
@@ -93,7 +93,7 @@ fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, Strin
         };
         let name = &project.name;
         let entity = format!("/1.0/projects/{}", project.name);
-        let cause = Cause { kind: Kind::TrafficLimit, project: Some(name.clone()), entity, node: None };
+        let cause = WarningKey { kind: Kind::TrafficLimit, project: Some(name.clone()), entity, node: None };
         let advice = "raise the limit, or wait for the next month";
         problems.insert(cause, format!("Project {name} has reached limits.traffic{effect}: {advice}"));
     }
@@ -101,14 +101,14 @@ fn add_traffic_limits(state: &ClusterState, problems: &mut BTreeMap<Cause, Strin
 
 /// Adds a warning for each lost disk: a disk that its former owner still had after a failover, and has kept as a
 /// storage volume with `Origin::Abandoned`. It takes up space until a user deletes it.
-fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+fn add_lost_disks(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     let abandoned_volumes =
         state.volumes.values().filter(|volume| volume.origin == Origin::Abandoned && volume.is_not_being_deleted());
     for volume in abandoned_volumes {
         let Some(member) = state.members.get(&volume.owner) else { continue };
         let project = Some(volume.project.clone());
-        let entity = format!("/1.0/{COLLECTION}/{}", volume.url_suffix());
-        let cause = Cause { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
+        let entity = format!("/1.0/{POOLS_URL_SEGMENT}/{}", volume.url_suffix());
+        let cause = WarningKey { kind: Kind::LostDisk, project, entity, node: Some(volume.owner) };
         let name = &volume.name;
         let pool = &volume.pool;
         let member = &member.name;
@@ -143,20 +143,20 @@ fn describe_original(state: &ClusterState, lost_disk: &CustomVolume) -> Option<S
 }
 
 /// Adds warnings for failed scheduled backups and failed trial restores, which test whether a backup can be restored.
-fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, String>) {
+fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     for ((volume, backup_target), series) in state.backup_series.iter() {
         let Some(why) = series.last_attempt.as_ref().and_then(|run| run.failure.as_ref()) else { continue };
         let Some(volume) = state.volume(*volume) else { continue };
         let project = volume.project();
         let entity = volume.path();
-        let cause = Cause { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
+        let cause = WarningKey { kind: Kind::BackupFailure, project: Some(project.clone()), entity, node: None };
         // Backups of one volume may have failed in several targets, which share one warning.
         let message = problems.entry(cause).or_default();
         let separator = if message.is_empty() { "" } else { "; " };
         message.push_str(&format!("{separator}The last backup to {backup_target} has failed: {why}"));
     }
     for backup_target in state.backup_targets.values() {
-        let failed_trials = state.failed_trials(backup_target);
+        let failed_trials = state.failed_trial_restores(backup_target);
         let Some((first_trial, other_trials)) = failed_trials.split_first() else { continue };
         let other_failures: String = other_trials
             .iter()
@@ -165,7 +165,7 @@ fn add_backup_failures(state: &ClusterState, problems: &mut BTreeMap<Cause, Stri
             .collect();
         let Some(why) = &first_trial.failure else { continue };
         let entity = format!("/1.0/backup-targets/{}", backup_target.name);
-        let cause = Cause { kind: Kind::BackupUnusable, project: None, entity, node: None };
+        let cause = WarningKey { kind: Kind::BackupUnusable, project: None, entity, node: None };
         problems.insert(
             cause,
             format!("The trial restore of {} has failed: {why}{other_failures}", first_trial.restored_name),
@@ -190,9 +190,9 @@ fn instance_failure(instance: &Instance) -> Option<Reason> {
     }
 }
 
-fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTreeMap<Cause, String>) {
+fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTreeMap<WarningKey, String>) {
     let online_members = state.members.keys().filter(|node| state.is_online(**node)).count();
-    let required_copies = state.image_replicas().min(online_members);
+    let required_copies = state.wanted_image_copies().min(online_members);
     // Skip new images, which are still being copied to other members.
     for image in state.images.values().filter(|image| now > image.uploaded_at.plus_secs(REPLICATION_GRACE_SECS)) {
         let online_copies = image.holders.iter().filter(|node| state.is_online(**node)).count();
@@ -200,7 +200,7 @@ fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTree
             let entity = format!("/1.0/images/{}", image.fingerprint);
             // Images of the default project concern all projects.
             let project = Some(&image.project).filter(|project| !project.is_default()).cloned();
-            let cause = Cause { kind: Kind::ImageReplicas, project, entity, node: None };
+            let cause = WarningKey { kind: Kind::ImageReplicas, project, entity, node: None };
             problems.insert(cause, format!("It is on {online_copies} reachable members; {required_copies} are wanted"));
         }
     }
@@ -210,13 +210,13 @@ fn add_image_replicas(state: &ClusterState, now: Timestamp, problems: &mut BTree
 /// `is_responsible` returns true. Empty if nothing has changed.
 pub fn update_commands(
     state: &ClusterState,
-    problems: &BTreeMap<Cause, String>,
-    is_responsible: impl Fn(&Cause) -> bool,
+    problems: &BTreeMap<WarningKey, String>,
+    is_responsible: impl Fn(&WarningKey) -> bool,
     now: Timestamp,
     mut new_id: impl FnMut() -> WarningId,
 ) -> Vec<WarningCommand> {
     let mut commands = Vec::new();
-    let existing_warnings: BTreeMap<&Cause, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
+    let existing_warnings: BTreeMap<&WarningKey, &Warning> = state.warnings.values().map(|w| (&w.cause, w)).collect();
     for (cause, message) in problems.iter().filter(|(cause, _)| is_responsible(cause)) {
         let is_up_to_date = |w: &&Warning| w.status != Status::Resolved && w.message == *message;
         if existing_warnings.get(cause).is_none_or(|w| !is_up_to_date(w)) {

@@ -86,7 +86,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
         let pool = pool.ok_or_else(|| key_error(POOL.name(), "is missing: the root disk lies in a pool"))?;
         return Ok(Device::Root(Root { pool, size: SIZE.checked_value(device_config)? }));
     }
-    if path.is_some_and(|path| !is_absolute_without_parent(path)) {
+    if path.is_some_and(|path| !is_absolute_without_dot_dot(path)) {
         return Err(key_error(PATH.name(), "must be absolute and free of .."));
     }
     if let Some(pool) = parse_value(device_config, &POOL)? {
@@ -103,7 +103,7 @@ pub(super) fn parse(device_config: &Properties) -> Result<Device, InvalidKey> {
             Some(_) => Err(key_error(PATH.name(), format!("must not be set: {source} is a disk"))),
         };
     }
-    if !is_absolute_without_parent(source) {
+    if !is_absolute_without_dot_dot(source) {
         let alternatives =
             if path.is_none() { format!(", {AGENT_SOURCE} or {CLOUD_INIT_SOURCE}") } else { String::new() };
         return Err(key_error(
@@ -180,6 +180,6 @@ fn check_mount_path(device: &Device) -> Result<(), InvalidKey> {
     path.map_or(Ok(()), |path| place::check(path, source)).map_err(|why| key_error(PATH.name(), why))
 }
 
-pub(super) fn is_absolute_without_parent(path: &str) -> bool {
+pub(super) fn is_absolute_without_dot_dot(path: &str) -> bool {
     path.starts_with('/') && path.split('/').all(|part| part != "..")
 }

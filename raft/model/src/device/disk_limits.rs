@@ -28,8 +28,8 @@ impl DiskLimits {
         }
         // `limits.max` sets both limits, and takes precedence over `limits.read` and `limits.write`.
         let max_rate = LIMITS_MAX.of(device_config);
-        let (read_bytes, reads) = split(max_rate.or(LIMITS_READ.of(device_config)));
-        let (written_bytes, writes) = split(max_rate.or(LIMITS_WRITE.of(device_config)));
+        let (read_bytes, reads) = split_by_unit(max_rate.or(LIMITS_READ.of(device_config)));
+        let (written_bytes, writes) = split_by_unit(max_rate.or(LIMITS_WRITE.of(device_config)));
         DiskLimits { read_bytes, read_requests: reads, written_bytes, write_requests: writes }
     }
 
@@ -40,7 +40,7 @@ impl DiskLimits {
 }
 
 /// Returns a rate as bytes per second and requests per second. At most one of them is set.
-fn split(rate: Option<DiskRate>) -> (Option<u64>, Option<u64>) {
+fn split_by_unit(rate: Option<DiskRate>) -> (Option<u64>, Option<u64>) {
     match rate {
         Some(DiskRate::Bytes(bytes)) => (Some(bytes), None),
         Some(DiskRate::Requests(count)) => (None, Some(count)),

@@ -61,7 +61,7 @@ impl Nic {
 
     /// Returns the name, the parent and the VLAN ID of the host's VLAN interface that a macvlan or ipvlan interface is
     /// attached to. That VLAN interface is created on demand.
-    pub fn shared_vlan(&self) -> Option<(&str, &str, u16)> {
+    pub fn host_vlan_interface(&self) -> Option<(&str, &str, u16)> {
         // The VLAN interface is named `PARENT.ID`.
         let (Parent::Macvlan(link) | Parent::Ipvlan(Ipvlan { host_interface: link, .. })) = &self.parent else {
             return None;
@@ -89,7 +89,7 @@ impl Nic {
         };
         if needs_level_10 {
             LEVEL_10
-        } else if self.filter.overrules_mac() {
+        } else if self.filter.forces_mac_filtering() {
             LEVEL_9
         } else {
             self.parent.required_feature_level()
@@ -146,7 +146,7 @@ impl Filter {
 
     /// Whether IP filtering forces MAC filtering although `filters_mac` is false. Members of earlier releases refuse
     /// this combination.
-    fn overrules_mac(&self) -> bool {
+    fn forces_mac_filtering(&self) -> bool {
         self.filters_mac == Some(false) && (self.filters_ipv4 || self.filters_ipv6)
     }
 }

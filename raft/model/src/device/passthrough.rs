@@ -87,7 +87,7 @@ mod tests {
     use crate::device::{parse, validate};
 
     #[test]
-    fn only_vms_take_hardware_and_only_once_all_members_know_it() {
+    fn passthrough_needs_a_vm_and_a_sufficient_feature_level() {
         let pci: &[_] = &[("type", "pci"), ("address", "03:00.0")];
         let usb: &[_] = &[("type", "usb"), ("vendorid", "046d"), ("busnum", "001")];
         for given in [pci, usb, &[("type", "gpu")]] {
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_has_to_be_named() {
+    fn missing_or_unsupported_selectors_are_refused() {
         let refused_key = |given: &[(&str, &str)]| parse(&map(given)).unwrap_err().key;
         assert_eq!(refused_key(&[("type", "pci")]), "address");
         assert_eq!(refused_key(&[("type", "usb"), ("required", "true")]), "vendorid");

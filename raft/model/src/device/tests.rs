@@ -426,7 +426,7 @@ fn ports_of_bridges_have_vlans() {
         assert_eq!(parse(&with(other)).unwrap_err().key, "vlan");
     }
     let shared = parse(&with(MACVLAN)).unwrap();
-    assert_eq!(shared.nic().unwrap().shared_vlan(), Some(("eth0.5", "eth0", 5)));
+    assert_eq!(shared.nic().unwrap().host_vlan_interface(), Some(("eth0.5", "eth0", 5)));
     assert_eq!(shared.references(), [Reference::Interface("eth0.5")], "a restricted project needs that VLAN");
     let port = parse(&with(BRIDGED)).unwrap();
     assert_eq!(port.nic().unwrap().vlans.untagged, Some(5));

@@ -4,7 +4,7 @@ use basalt_schema::engine::Ability;
 use basalt_schema::keys::InvalidKey;
 use basalt_schema::keys::unix::{GID, MAJOR, MINOR, MODE, PATH, REQUIRED, SOURCE, TYPE, UID};
 
-use super::disk::is_absolute_without_parent;
+use super::disk::is_absolute_without_dot_dot;
 use super::{Device, Properties, Requirement, key_error};
 
 /// A device node in a container that gives access to a device of the host.
@@ -54,7 +54,7 @@ pub(super) fn parse(kind: FileKind, device_config: &Properties) -> Result<Device
         (Some(_), None) => return Err(key_error(MINOR.name(), "is missing: it goes with major")),
         (None, Some(_)) => return Err(key_error(MAJOR.name(), "is missing: it goes with minor")),
     };
-    let is_file = |path: &str| is_absolute_without_parent(path) && !path.ends_with('/');
+    let is_file = |path: &str| is_absolute_without_dot_dot(path) && !path.ends_with('/');
     if major_minor.is_none() && !is_file(source) {
         return Err(key_error(SOURCE.name(), "must be the absolute path of a device, free of .."));
     }

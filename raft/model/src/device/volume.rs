@@ -65,7 +65,7 @@ fn split_source(source: &str) -> (&str, &str) {
 }
 
 /// Whether a device refers to this volume, or to a path in it. Much cheaper than parsing the device.
-pub fn is_volume(device_config: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
+pub fn refers_to_volume(device_config: &Properties, pool: &PoolName, volume: &VolumeName) -> bool {
     let has_name = |source: &str| split_source(source).0 == volume.as_str();
     // The key `TYPE` of disks accepts only the value `disk`, so it reads as `None` for any other device.
     POOL.text(device_config) == Some(pool.as_str())

@@ -9,11 +9,11 @@ use crate::rejected::{Outcome, invalid, not_found};
 use crate::{ClusterState, Fingerprint, ImageKey, ProjectName};
 
 /// Key that gives a project its own images.
-pub const FEATURE: Key<bool> = project::FEATURES_IMAGES;
+pub const OWN_IMAGES_KEY: Key<bool> = project::FEATURES_IMAGES;
 
 /// Whether a project with this configuration has its own images.
 pub(crate) fn has_own_images(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
-    project.is_default() || FEATURE.of(config)
+    project.is_default() || OWN_IMAGES_KEY.of(config)
 }
 
 impl ClusterState {
@@ -54,6 +54,6 @@ pub(crate) fn check(state: &ClusterState, project: &ProjectName) -> Outcome {
     if state.image_project(project) == *project {
         Ok(())
     } else {
-        Err(invalid("project", format!("{project} has no images of its own: {FEATURE} is not set")))
+        Err(invalid("project", format!("{project} has no images of its own: {OWN_IMAGES_KEY} is not set")))
     }
 }

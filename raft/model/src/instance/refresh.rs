@@ -31,7 +31,7 @@ impl Instance {
 
     /// Describes the job that is replacing the instance's content, if any. The text is used in the error that refuses
     /// another request because the instance is busy.
-    pub(crate) fn content_job_description(&self) -> Option<&'static str> {
+    pub(crate) fn job_in_progress_description(&self) -> Option<&'static str> {
         self.job().map(|job| job.work.busy_description())
     }
 }

@@ -9,7 +9,7 @@ use crate::{Epoch, Generation, Timestamp};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The root file system exists and the guest is not running. If the report also has a `reason`, the owner will
-    /// start the guest automatically: see [`Report::starts_by_itself`].
+    /// start the guest automatically: see [`Report::awaits_automatic_start`].
     Stopped,
     Running,
     Frozen,
@@ -62,7 +62,7 @@ impl Report {
 
     /// Whether the guest is down, but its owner will start it without a request. If the automatic start after a boot of
     /// the host has failed, the owner retries that start. Otherwise it starts the guest after the host's next boot.
-    pub fn starts_by_itself(&self) -> bool {
+    pub fn awaits_automatic_start(&self) -> bool {
         self.phase == Phase::Stopped && self.reason.is_some()
     }
 }

@@ -12,7 +12,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
-use super::address::{Address, in_spec};
+use super::address::{Address, static_addresses_in_spec};
 use super::changes::Changes;
 use super::{Instance, Placement};
 use crate::{InstanceId, Mac, NodeId, Table};
@@ -51,7 +51,7 @@ impl Entries {
         let target = instance.placement.current_move().and_then(|m| m.to).filter(|to| Some(*to) != owner);
         let is_placed = matches!(instance.placement, Placement::On { .. });
         let needs_controller = !is_placed || instance.pending.evacuation.is_some();
-        Entries { owner, target, needs_controller, addresses: in_spec(&instance.spec) }
+        Entries { owner, target, needs_controller, addresses: static_addresses_in_spec(&instance.spec) }
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> + use<> {

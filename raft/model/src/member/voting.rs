@@ -34,7 +34,7 @@ pub fn max_voters(state: &ClusterState) -> usize {
 
 /// Whether at least three members may vote, so that a majority remains after the loss of any one. Members with the role
 /// `database-client` count only if all members have that role.
-pub fn has_three_voters(state: &ClusterState) -> bool {
+pub fn has_three_eligible_voters(state: &ClusterState) -> bool {
     let joined_members = || state.members.values().filter(|member| !member.awaits_first_contact);
     match joined_members().filter(|member| !member.roles.contains(&Role::DatabaseClient)).take(3).count() {
         0 => joined_members().count() >= 3,

@@ -117,7 +117,7 @@ impl Forward {
     }
 
     /// Returns the position of the first port entry whose target is the default one.
-    pub(crate) fn port_to_default_target(&self) -> Option<usize> {
+    pub(crate) fn first_port_with_default_target(&self) -> Option<usize> {
         let default_target = self.default_target()?;
         self.ports.iter().position(|port| port.target_address == default_target)
     }

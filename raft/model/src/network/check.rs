@@ -42,10 +42,10 @@ pub fn check_free_on_uplink(
     let shares_uplink = |n: &&Network| !n.is_same_network(network) && n.uplink().as_ref() == Some(&id);
     let other_networks: Vec<&Network> = state.networks.values().filter(shares_uplink).collect();
     if let Some(other) = other_networks.iter().copied().find(has_address) {
-        return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
+        return Err(format!("{ip} is taken by the router of {}", other.describe_to_users_of(network)));
     }
     match other_networks.into_iter().chain([network]).find(|n| listen::listens_on(n, ip)) {
-        Some(other) => Err(format!("{ip} is listened on by {}", other.describe_for(network))),
+        Some(other) => Err(format!("{ip} is listened on by {}", other.describe_to_users_of(network))),
         None => Ok(()),
     }
 }
@@ -89,7 +89,7 @@ fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
             {
                 return Err(invalid(
                     key,
-                    format!("{own_subnet} overlaps {other_subnet} of {}", other.describe_for(network)),
+                    format!("{own_subnet} overlaps {other_subnet} of {}", other.describe_to_users_of(network)),
                 ));
             }
         }
@@ -97,7 +97,7 @@ fn check_no_overlap(state: &ClusterState, network: &Network) -> Outcome {
             n.listen_addresses().find(|ip| network.kind != NetworkKind::Physical && own_subnet.contains(ip))
         };
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listen_address_in_subnet(n)?))) {
-            let other = other.describe_for(network);
+            let other = other.describe_to_users_of(network);
             return Err(invalid(key, format!("{own_subnet} contains {ip}, on which {other} listens")));
         }
     }

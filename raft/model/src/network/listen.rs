@@ -12,7 +12,7 @@ use crate::keys::uplink;
 
 /// Checks that a logical network may listen on an address. The address must be unused, and must be in the uplink's
 /// routes or in the ranges that the uplink sets aside for OVN routers. An error names the object that uses the address,
-/// if any; `describe_for` hides the names of other projects' networks.
+/// if any; `describe_to_users_of` hides the names of other projects' networks.
 pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr) -> Result<(), String> {
     let Some(id) = network.uplink() else {
         return Err(format!("network {} has no uplink to listen on", network.name));
@@ -28,21 +28,21 @@ pub fn check_listen_address(state: &ClusterState, network: &Network, ip: IpAddr)
     }
     let is_listening_bridge = |n: &&Network| n.kind == NetworkKind::Bridge && n.forwards.contains_key(&ip);
     if let Some(other) = state.networks.values().find(is_listening_bridge) {
-        return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
+        return Err(format!("{ip} is listened on by {}", other.describe_to_users_of(network)));
     }
     let networks_on_uplink = state.networks.values().filter(|n| n.uplink().as_ref() == Some(&id));
     for other in networks_on_uplink {
         let router_addresses = [other.router_address.ipv4.map(IpAddr::V4), other.router_address.ipv6.map(IpAddr::V6)];
         if router_addresses.contains(&Some(ip)) {
-            return Err(format!("{ip} is taken by the router of {}", other.describe_for(network)));
+            return Err(format!("{ip} is taken by the router of {}", other.describe_to_users_of(network)));
         }
         if !other.is_same_network(network) && listens_on(other, ip) {
-            return Err(format!("{ip} is listened on by {}", other.describe_for(network)));
+            return Err(format!("{ip} is listened on by {}", other.describe_to_users_of(network)));
         }
     }
     let contains_address = |n: &&Network| n.kind == NetworkKind::Ovn && n.subnets().any(|net| net.contains(&ip));
     if let Some(other) = state.networks.values().find(contains_address) {
-        return Err(format!("{ip} is in the subnet of {}", other.describe_for(network)));
+        return Err(format!("{ip} is in the subnet of {}", other.describe_to_users_of(network)));
     }
     for instance in state.instances.values() {
         for port in port::logical_ports_of(state, instance) {
@@ -88,7 +88,7 @@ fn is_in_subnet(network: &Network, ip: IpAddr) -> bool {
 pub(crate) fn check_free_for_bridge(state: &ClusterState, network: &Network, forward: &Forward) -> Result<(), String> {
     let ip = forward.listen_address;
     for other in state.networks.values().filter(|other| !other.is_same_network(network)) {
-        let name = other.describe_for(network);
+        let name = other.describe_to_users_of(network);
         let is_for_routers = match ip {
             IpAddr::V4(ip) => subnet::check_router_address4(other, ip).is_ok(),
             IpAddr::V6(ip) => {
@@ -157,7 +157,7 @@ mod tests {
     use crate::{Generation, NetworkName, NodeId, testing};
 
     #[test]
-    fn members_are_reached_as_before() {
+    fn forwards_cannot_capture_the_ports_of_members() {
         let mut member = testing::member(NodeId(1), "node1");
         member.announced.api_address = "192.0.2.1:8443".into();
         member.announced.cluster_address = "[2001:db8::1]:8444".into();

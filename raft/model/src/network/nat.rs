@@ -12,7 +12,7 @@ use crate::{ClusterState, ProjectName};
 
 /// The interface address to which a NAT proxy forwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Target {
+pub struct NatDestination {
     pub ip: IpAddr,
     /// The addresses that reach the interface without being routed by the member: the subnet of its bridge, or else
     /// only the interface's own address.
@@ -27,7 +27,7 @@ pub fn target(
     project: &ProjectName,
     devices: &[(String, Device)],
     proxy: &Proxy,
-) -> Result<Option<Target>, InvalidKey> {
+) -> Result<Option<NatDestination>, InvalidKey> {
     if !proxy.nat {
         return Ok(None);
     }
@@ -49,7 +49,7 @@ pub fn target(
 
 /// Returns the fixed address of an interface, if the member can send packets to that address: the interface must be on
 /// a bridge, or be a routed interface.
-fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, is_ipv4: bool) -> Option<Target> {
+fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, is_ipv4: bool) -> Option<NatDestination> {
     let ip = if is_ipv4 { IpAddr::V4(nic.ipv4?) } else { IpAddr::V6(nic.ipv6?) };
     let network = match &nic.parent {
         Parent::Network(_) => Some(state.network_of_nic(project, nic)?),
@@ -61,7 +61,7 @@ fn fixed_target(state: &ClusterState, project: &ProjectName, nic: &Nic, is_ipv4:
         return None;
     }
     let subnet = network.and_then(|network| network.subnets().find(|net| net.contains(&ip)));
-    Some(Target { ip, subnet: subnet.unwrap_or_else(|| ip.into()) })
+    Some(NatDestination { ip, subnet: subnet.unwrap_or_else(|| ip.into()) })
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
             ("0.0.0.0", "10.1.0.5", "10.1.0.0/24"),
             ("192.0.2.5", "192.0.2.5", "192.0.2.5/32"),
         ] {
-            let target = Target { ip: ip.parse().unwrap(), subnet: subnet.parse().unwrap() };
+            let target = NatDestination { ip: ip.parse().unwrap(), subnet: subnet.parse().unwrap() };
             assert_eq!(resolve(connect, "true"), Ok(Some(target)));
         }
         assert_eq!(resolve("10.1.0.6", "false"), Ok(None));

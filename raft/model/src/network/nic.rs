@@ -22,7 +22,7 @@ use crate::level::LEVEL_10;
 use crate::{ClusterState, NetworkName, ProjectName};
 
 /// Keys that only interfaces on logical networks accept.
-const EXTERNAL_KEYS: &[&str] = &[nic::IPV4_ROUTES_EXTERNAL.name(), nic::IPV6_ROUTES_EXTERNAL.name()];
+const EXTERNAL_ROUTE_KEYS: &[&str] = &[nic::IPV4_ROUTES_EXTERNAL.name(), nic::IPV6_ROUTES_EXTERNAL.name()];
 
 /// All keys that route subnets to an interface. Below feature level 10, interfaces on bridges accept none of them.
 const ROUTE_KEYS: &[&str] = &[
@@ -145,7 +145,7 @@ fn check_bridged(
     device: &Nic,
 ) -> Result<(), InvalidKey> {
     let filter = device.filter;
-    let ovn_only_keys = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_KEYS };
+    let ovn_only_keys = if state.feature_level < LEVEL_10 { ROUTE_KEYS } else { EXTERNAL_ROUTE_KEYS };
     check_keys_unset(ovn_only_keys, device_config, "only works on networks of type ovn")?;
     if network.is_none() {
         check_keys_unset(&ACL_KEYS, device_config, "only works on managed networks")?;
@@ -213,7 +213,7 @@ fn check_routes(state: &ClusterState, network: &Network, settings: &ManagedSetti
         let overlaps =
             |n: &&Network| n.subnets().any(|net| net.contains(&route.network()) || route.contains(&net.network()));
         if let Some(other) = state.networks.values().find(overlaps) {
-            let why = format!("{route} overlaps the subnet of {}", other.describe_for(network));
+            let why = format!("{route} overlaps the subnet of {}", other.describe_to_users_of(network));
             return Err(InvalidKey { key: route_key(route, is_external), why });
         }
     }
@@ -242,7 +242,10 @@ fn check_routes(state: &ClusterState, network: &Network, settings: &ManagedSetti
         }
         let listen_address_in_route = |n: &Network| n.listen_addresses().find(|ip| route.contains(ip));
         if let Some((other, ip)) = state.networks.values().find_map(|n| Some((n, listen_address_in_route(n)?))) {
-            return route_error(format!("{route} contains {ip}, on which {} listens", other.describe_for(network)));
+            return route_error(format!(
+                "{route} contains {ip}, on which {} listens",
+                other.describe_to_users_of(network)
+            ));
         }
     }
     Ok(())
@@ -255,7 +258,7 @@ mod tests {
     use crate::testing::map;
 
     #[test]
-    fn a_logical_network_is_no_interface_of_the_member() {
+    fn a_logical_network_cannot_be_a_macvlan_parent() {
         let mut state = ClusterState::default();
         let inner = Network::new(NetworkName::new("inner").unwrap(), NetworkKind::Ovn);
         state.networks.insert(inner.id(), inner);

@@ -12,11 +12,11 @@ use crate::rejected::{Outcome, invalid, not_found};
 use crate::{ClusterState, InProject, NetworkKey, NetworkName, ProjectName};
 
 /// Project key that enables a project's own networks.
-pub const FEATURE: Key<bool> = project::FEATURES_NETWORKS;
+pub const OWN_NETWORKS_KEY: Key<bool> = project::FEATURES_NETWORKS;
 
 /// Whether a project with this configuration has its own networks.
 pub(crate) fn has_own_networks(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
-    project.is_default() || FEATURE.of(config)
+    project.is_default() || OWN_NETWORKS_KEY.of(config)
 }
 
 impl ClusterState {
@@ -62,7 +62,7 @@ impl ClusterState {
         if self.network_project(project) == *project {
             Ok(())
         } else {
-            Err(invalid("project", format!("{project} has no {object_type} of its own: {FEATURE} is not set")))
+            Err(invalid("project", format!("{project} has no {object_type} of its own: {OWN_NETWORKS_KEY} is not set")))
         }
     }
 }

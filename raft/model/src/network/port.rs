@@ -9,7 +9,7 @@ use super::{Network, NetworkKind, NicAddress, eui64};
 use crate::device::{self, Device, Filter, ManagedSettings, Nic, Rates};
 use crate::instance::{Devices, Instance, Intent};
 use crate::keys::bridge;
-use crate::keys::instance::guest_name_key;
+use crate::keys::instance::guest_interface_name_key;
 use crate::{ClusterState, Mac, ProfileName, ProjectName};
 
 /// An instance's interface on a logical network, or on a bridge that spans the cluster.
@@ -54,7 +54,7 @@ impl Port<'_> {
 
 /// Whether a device is the guest's `eth0`, the only interface that most images configure.
 pub fn is_primary(instance: &Instance, device: &str, nic: &Nic) -> bool {
-    let name = nic.name.as_ref().or_else(|| instance.spec.config.get(&guest_name_key(device)));
+    let name = nic.name.as_ref().or_else(|| instance.spec.config.get(&guest_interface_name_key(device)));
     name.map_or(device, String::as_str) == "eth0"
 }
 
@@ -76,7 +76,7 @@ pub fn logical_ports_of<'a>(state: &'a ClusterState, instance: &'a Instance) -> 
 }
 
 /// Returns the ports of one instance on logical networks and on bridges that span the cluster.
-pub fn addressed_ports_of<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
+pub fn ports_with_stored_addresses<'a>(state: &'a ClusterState, instance: &'a Instance) -> Vec<Port<'a>> {
     instance_ports_on(state, instance, has_stored_addresses)
 }
 

@@ -14,7 +14,7 @@ use crate::rejected::{Outcome, invalid};
 
 /// UDP port of the VXLAN tunnels between the members. It is not the standard VXLAN port, so firewall rules for this
 /// port do not affect other tunnels of the hosts.
-pub const PORT: u16 = 8444;
+pub const VXLAN_PORT: u16 = 8444;
 
 /// The value of `bridge.scope` for a bridge that spans the cluster.
 pub const CLUSTER_SCOPE: &str = "cluster";

@@ -18,7 +18,7 @@ use crate::{ClusterState, Generation, ProjectName, RecordName, ZoneName};
 use entry::{Data, Entry};
 
 /// Project key that enables a project's own zones.
-pub const FEATURE: Key<bool> = keys::project::FEATURES_NETWORKS_ZONES;
+pub const OWN_ZONES_KEY: Key<bool> = keys::project::FEATURES_NETWORKS_ZONES;
 /// Network keys that name zones.
 pub const FORWARD_KEY: &str = bridge::DNS_ZONE_FORWARD.name();
 pub const REVERSE4_KEY: &str = bridge::DNS_ZONE_REVERSE_IPV4.name();
@@ -206,13 +206,13 @@ impl ClusterState {
     /// Returns the project whose zones `project` uses: itself or the default project.
     pub fn zone_project(&self, project: &ProjectName) -> ProjectName {
         match self.projects.get(project) {
-            Some(project_record) if FEATURE.of(&project_record.config) => project.clone(),
+            Some(project_record) if OWN_ZONES_KEY.of(&project_record.config) => project.clone(),
             Some(_) | None => ProjectName::default_project(),
         }
     }
 
     /// Returns the URLs of the networks that use a zone.
-    pub fn zone_user_urls(&self, zone: &ZoneName) -> Vec<String> {
+    pub fn urls_of_networks_using_zone(&self, zone: &ZoneName) -> Vec<String> {
         let uses_zone = |network: &&Network| {
             let reverse_zones = [true, false].into_iter().filter_map(|is_ipv4| network.reverse_zone(is_ipv4));
             network.forward_zones().into_iter().chain(reverse_zones).any(|name| name == *zone)

@@ -22,7 +22,7 @@ pub fn missing_count_limits(project: &Project) -> Vec<Resource> {
     [(Resource::Snapshots, RESTRICTED_SNAPSHOTS), (Resource::Backups, RESTRICTED_BACKUPS)]
         .into_iter()
         .filter(|(resource, key)| {
-            !restriction::blocks(project, key) && !project.config.contains_key(&resource.limit_key())
+            !restriction::is_blocked_by_restriction(project, key) && !project.config.contains_key(&resource.limit_key())
         })
         .map(|(resource, _)| resource)
         .collect()

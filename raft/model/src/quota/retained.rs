@@ -7,7 +7,7 @@ use crate::instance::{DEFAULT_VM_MEMORY, Instance, Kind, Phase, Retained};
 use crate::project::Project;
 
 /// Returns how much of a resource the guest of an instance retains.
-pub(super) fn amount(instance: &Instance, resource: &Resource) -> u64 {
+pub(super) fn retained_amount(instance: &Instance, resource: &Resource) -> u64 {
     match instance.pending.retained_resources {
         Some(retained) if *resource == Resource::Memory => retained.memory_bytes,
         Some(retained) if *resource == Resource::Cpu => retained.cpus,
@@ -31,8 +31,9 @@ pub(crate) fn newly_retained(old_state: &ClusterState, state: &ClusterState, ins
     if !is_lowered(&Resource::Memory) && !is_lowered(&Resource::Cpu) {
         return None;
     }
-    let peak_amount =
-        |resource: &Resource| declared_amount(old_state, old_instance, resource).max(amount(old_instance, resource));
+    let peak_amount = |resource: &Resource| {
+        declared_amount(old_state, old_instance, resource).max(retained_amount(old_instance, resource))
+    };
     Some(Retained {
         memory_bytes: peak_amount(&Resource::Memory),
         cpus: peak_amount(&Resource::Cpu),
@@ -68,7 +69,8 @@ pub(crate) fn release_retained(instance: &mut Instance) {
 /// Returns advice to append to the error message about an exceeded quota, if restarting an instance of the project
 /// would release retained resources.
 pub(super) fn restart_advice(state: &ClusterState, project: &Project, resource: &Resource) -> Option<String> {
-    let retains_more = |instance: &&Instance| amount(instance, resource) > declared_amount(state, instance, resource);
+    let retains_more =
+        |instance: &&Instance| retained_amount(instance, resource) > declared_amount(state, instance, resource);
     let name = &instances(state, &project.name).find(retains_more)?.name;
     Some(format!(", counting what {name} had before its limit was lowered: restart or stop it"))
 }

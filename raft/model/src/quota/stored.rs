@@ -69,6 +69,7 @@ pub(super) fn snapshot_count(state: &ClusterState, project: &ProjectName) -> u64
 /// Returns the number of backups, except the temporary backups that are being sent to a backup target.
 pub(super) fn backup_count(state: &ClusterState, project: &ProjectName) -> u64 {
     let backups = state.backups.values().filter(|backup| state.owning_project(backup.volume) == Some(project));
-    backups.filter(|backup| backup.stage.is_ready_or_being_created() && !state.is_in_transit_to_target(backup)).count()
-        as u64
+    backups
+        .filter(|backup| backup.stage.is_ready_or_being_created() && !state.is_being_sent_to_backup_target(backup))
+        .count() as u64
 }

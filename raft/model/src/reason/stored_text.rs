@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn the_capacity_figures_in_a_refusal_of_version_0_1_0_can_be_hidden() {
-        let text = "no member can take instance web: n1: not enough memory: 0 B free of 2 GiB, 1 GiB needed; n2: offline";
+        let text =
+            "no member can take instance web: n1: not enough memory: 0 B free of 2 GiB, 1 GiB needed; n2: offline";
         let reason = Reason::from(text);
         assert_eq!(reason.filter(|_| true).unwrap().to_string(), text);
         let hidden = "no member can take instance web: n1: not enough memory; n2: offline";
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn one_failure_among_changes_that_wait_counts() {
+    fn a_reason_is_deferred_only_if_all_its_problems_are() {
         let waits = "device eth1: it gets this interface at its next start";
         for (reason, expected) in [
             (waits.to_owned(), true),

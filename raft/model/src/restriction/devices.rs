@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DISK_PATHS_KEY, NETWORKS_KEY, allow_list, allows_network, blocks, effective_value};
+use super::{DISK_PATHS_KEY, NETWORKS_KEY, allow_list, allows_network, effective_value, is_blocked_by_restriction};
 use crate::device::{self, Device, Reference, Side};
 use crate::keys::project;
 use crate::project::Project;
@@ -30,12 +30,12 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
     // reach any server there, including Basalt's administrative socket.
     let connects_on_host =
         matches!(&parsed_device, Some(Device::Proxy(proxy)) if proxy.listening_side == Side::Instance);
-    if connects_on_host && blocks(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
+    if connects_on_host && is_blocked_by_restriction(project, &project::RESTRICTED_CONTAINERS_LOWLEVEL) {
         return Err(project::RESTRICTED_CONTAINERS_LOWLEVEL.name().into());
     }
     // In an ID-mapped mount (the disk option `shift`), files have the same user IDs in the guest as on the host.
     if matches!(&parsed_device, Some(Device::Mount(mount)) if mount.options.is_id_mapped)
-        && let Some(key) = restriction_on_host_owners(project)
+        && let Some(key) = restriction_on_host_user_ids(project)
     {
         return Err(key.into());
     }
@@ -68,9 +68,11 @@ pub(super) fn check(project: &Project, device_config: &BTreeMap<String, String>)
 /// Returns the key of the project's restriction, if any, that forbids mounts in which a guest acts with the user IDs of
 /// the host. The guest's root could leave setuid programs there that run as the host's root. Such mounts are forbidden
 /// if the project limits its disks to certain host paths, or blocks low-level container options.
-pub(super) fn restriction_on_host_owners(project: &Project) -> Option<&'static str> {
+pub(super) fn restriction_on_host_user_ids(project: &Project) -> Option<&'static str> {
     let lowlevel = &project::RESTRICTED_CONTAINERS_LOWLEVEL;
-    allow_list(project, DISK_PATHS_KEY).map(|_| DISK_PATHS_KEY).or(blocks(project, lowlevel).then_some(lowlevel.name()))
+    allow_list(project, DISK_PATHS_KEY)
+        .map(|_| DISK_PATHS_KEY)
+        .or(is_blocked_by_restriction(project, lowlevel).then_some(lowlevel.name()))
 }
 
 /// Whether a host path is in a directory that the project's disks may use. Compares only the text of the paths.

@@ -5,7 +5,7 @@
 //! already have such values, and apply would then refuse every change to it. Instead, the API refuses to set them, and
 //! members refuse to start a container that has them.
 
-use super::{blocks, remedy};
+use super::{is_blocked_by_restriction, remedy};
 use crate::instance::Config;
 use crate::keys::{instance, project};
 use crate::{ClusterState, ProjectName};
@@ -14,7 +14,8 @@ impl ClusterState {
     /// Returns the keys in the expanded configuration of a container that its project forbids, each with the reason.
     pub fn forbidden_container_keys(&self, name: &ProjectName, config: &Config) -> Vec<(&'static str, String)> {
         let lowlevel_key = project::RESTRICTED_CONTAINERS_LOWLEVEL;
-        let Some(record) = self.projects.get(name).filter(|record| blocks(record, &lowlevel_key)) else {
+        let Some(record) = self.projects.get(name).filter(|record| is_blocked_by_restriction(record, &lowlevel_key))
+        else {
             return Vec::new();
         };
         let mut escapes = Vec::new();

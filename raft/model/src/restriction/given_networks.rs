@@ -20,7 +20,7 @@ const NO_NETWORK: &str = "none";
 /// list consists of the default network and the networks that the project already uses. It also has the networks of the
 /// default project's default profile if there is no default network, or if the project shares the default project's
 /// profiles. Returns whether the key was set.
-pub fn set_default_access(state: &ClusterState, project: &mut Project) -> bool {
+pub fn set_default_network_access(state: &ClusterState, project: &mut Project) -> bool {
     let shares_networks = !own::has_own_networks(&project.name, &project.config);
     let is_listed = project.config.get(NETWORKS_KEY).is_some_and(|list| !list.is_empty());
     // `allows_host_interfaces` is true for every unrestricted project, so these projects are skipped too.
@@ -44,10 +44,10 @@ pub fn set_default_access(state: &ClusterState, project: &mut Project) -> bool {
 
 /// Sets `restricted.networks.access` on the restricted projects that earlier releases created, without taking a network
 /// from any instance.
-pub(crate) fn set_default_access_for_all(state: &mut ClusterState) {
+pub(crate) fn set_default_network_access_for_all(state: &mut ClusterState) {
     let projects: Vec<Project> = state.projects.values().cloned().collect();
     for mut project in projects {
-        if set_default_access(state, &mut project) {
+        if set_default_network_access(state, &mut project) {
             project.generation = project.generation.next();
             state.projects.insert(project.name.clone(), project);
         }

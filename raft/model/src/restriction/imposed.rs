@@ -93,7 +93,7 @@ fn is_metered(device_config: &Config) -> Option<bool> {
 }
 
 /// Refuses interfaces that would escape the traffic limit of a project.
-pub(super) fn check_metered(state: &ClusterState, project: &Project) -> Outcome {
+pub(super) fn check_traffic_is_metered(state: &ClusterState, project: &Project) -> Outcome {
     if LIMITS_TRAFFIC.text(&project.config).is_none() {
         return Ok(());
     }

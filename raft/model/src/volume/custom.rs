@@ -27,7 +27,7 @@ use crate::{Epoch, Generation, NodeId, PoolName, ProjectName, Timestamp, VolumeI
 pub const DEFAULT_DISK_SIZE: u64 = 10 << 30;
 
 /// Collection below `/1.0` that has all volumes.
-pub(crate) const COLLECTION: &str = "storage-pools";
+pub(crate) const POOLS_URL_SEGMENT: &str = "storage-pools";
 
 /// The record of a custom volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ impl CustomVolume {
 
     /// Returns the URL of the volume.
     pub fn url(&self) -> String {
-        format!("/1.0/{COLLECTION}/{}{}", self.url_suffix(), self.project.query_suffix())
+        format!("/1.0/{POOLS_URL_SEGMENT}/{}{}", self.url_suffix(), self.project.query_suffix())
     }
 
     /// Returns the end of the volume's URL, below the storage pools.

@@ -5,23 +5,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CopyOf, CustomVolume, Stage, Work};
-use crate::device::{VolumeDisk, is_volume};
+use crate::device::{VolumeDisk, refers_to_volume};
 use crate::instance::{Devices, Instance, Placement, Spec};
 use crate::keys::{Key, project};
 use crate::profile::Profile;
 use crate::{ClusterState, Epoch, InstanceId, NodeId, PoolName, ProfileName, ProjectName, VolumeId, VolumeName};
 
 /// Project key that gives a project its own volumes; on by default.
-pub const FEATURE: Key<bool> = project::FEATURES_STORAGE_VOLUMES;
+pub const OWN_VOLUMES_KEY: Key<bool> = project::FEATURES_STORAGE_VOLUMES;
 
 /// Whether a project with this configuration has its own volumes.
 pub(crate) fn has_own_volumes(project: &ProjectName, config: &BTreeMap<String, String>) -> bool {
-    project.is_default() || FEATURE.of(config)
+    project.is_default() || OWN_VOLUMES_KEY.of(config)
 }
 
 /// Whether one of the devices attaches the volume, or a path within it.
 fn has_volume(devices: &Devices, volume: &CustomVolume) -> bool {
-    devices.values().any(|device_config| is_volume(device_config, &volume.pool, &volume.name))
+    devices.values().any(|device_config| refers_to_volume(device_config, &volume.pool, &volume.name))
 }
 
 /// Whether the instance is on the member of the volume, is moving there, or can be placed there.
@@ -80,7 +80,8 @@ impl ClusterState {
             || self.volume_tombstones.contains_key(&id);
         // A standby copy may be removed if the data of its original volume may be. The id of a copy is derived from the
         // original's id and the member that made the copy. That member is unknown here, so every member is tried.
-        let may_remove_original = |node: &NodeId| self.may_remove_volume_data(id.original(*node), Epoch::default());
+        let may_remove_original =
+            |node: &NodeId| self.may_remove_volume_data(id.original_of_standby_copy_on(*node), Epoch::default());
         is_deleted && !self.lost_volumes.contains_key(&id)
             || id.is_standby() && self.members.keys().any(may_remove_original)
     }

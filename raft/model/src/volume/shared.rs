@@ -59,7 +59,7 @@ impl ClusterState {
 
     /// Returns an instance that uses a shared volume and is on its holder or moving there, and so prevents a change of
     /// holder.
-    pub fn user_pinning_shared_volume<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
+    pub fn instance_pinning_shared_volume<'a>(&'a self, volume: &'a CustomVolume) -> Option<&'a Instance> {
         self.instances_using(volume).find(|user| user.placement.is_on_or_moving_to(volume.owner))
     }
 
@@ -96,7 +96,7 @@ impl ClusterState {
         }
         match (volume.owner().filter(|(holder, _)| *holder == node), incoming_move) {
             (Some((_, epoch)), _) => holder_custody(volume, epoch),
-            (None, Some(instance_move)) if volume.content() != Content::Files && keeps_memory(instance_move) => {
+            (None, Some(instance_move)) if volume.content() != Content::Files && transfers_memory(instance_move) => {
                 Custody::OpenForMigration(instance_move.target_epoch)
             }
             (None, _) => Custody::None,
@@ -123,6 +123,6 @@ fn holder_custody(volume: Volume<'_>, epoch: Epoch) -> Custody {
 }
 
 /// Whether the move is a live migration that is transferring the guest's memory or has transferred it.
-fn keeps_memory(instance_move: &Move) -> bool {
+fn transfers_memory(instance_move: &Move) -> bool {
     matches!(instance_move.stage(), Some(LiveStage::Copying | LiveStage::Paused | LiveStage::Sent))
 }

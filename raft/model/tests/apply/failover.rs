@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::LiveStage;
 use basalt_model::member::Health;
 use basalt_model::{ClusterState, Command, Epoch, NodeId, Timestamp};
@@ -40,11 +40,11 @@ fn failover_command(state: &ClusterState, [kind, a, b, c, d, e]: Op, at: Timesta
     let id = kept.map_or(instance_id(state, a), |i| i.id);
     let owner = kept.and_then(|i| i.placement.owner());
     let epoch = if e % 8 == 0 { Epoch(u64::from(d % 4)) } else { owner.map_or(Epoch(0), |(_, epoch)| epoch) };
-    let any_round = Round { term: u64::from(c % 3), number: u64::from(d % 3) };
+    let any_round = DecisionRound { term: u64::from(c % 3), number: u64::from(d % 3) };
     let round = if e % 16 == 1 { any_round } else { state.failover.round };
     match kind % KINDS {
         0 => FailoverCommand::BeginRound {
-            round: Round { number: round.number + u64::from(b % 2), ..round },
+            round: DecisionRound { number: round.number + u64::from(b % 2), ..round },
             max_lease_ms: u64::from(c) * 100,
         },
         1 | 2 => FailoverCommand::SetLeaseGuard { id, epoch, is_guarded: b % 4 != 0 },

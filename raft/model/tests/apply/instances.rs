@@ -3,7 +3,7 @@
 use basalt_model::command::{EvacuationStep, InstanceCommand, SnapshotCommand};
 use basalt_model::evacuation::{Evacuation, Stage};
 use basalt_model::instance::{CopyOf, Instance, Intent, LiveStage, MovePlan, Origin, Phase, Report, StopMode};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{ClusterState, Command, Epoch, Generation, InstanceId, SnapshotId, SnapshotName, Timestamp};
 use uuid::Uuid;
 
@@ -118,7 +118,7 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
             let order = state.members.values().find_map(|m| m.evacuation_order).map_or(at, |order| order.ordered_at);
             let evacuation = Evacuation {
                 origin_member: node(b),
-                original_placement_target: Target::Any,
+                original_placement_target: PlacementTarget::Any,
                 starts_afterwards: a % 2 == 0,
                 stage,
                 ordered_at: order,
@@ -138,7 +138,7 @@ pub(crate) fn move_command(state: &ClusterState, kind: u8, [a, b, c, d, e]: [u8;
         }
         57 => {
             let plan = Box::new(MovePlan {
-                placement_target: Target::Any,
+                placement_target: PlacementTarget::Any,
                 project: if c % 4 == 0 { project(c / 4) } else { chosen.map_or(project(c), |i| i.project.clone()) },
                 name: if d % 4 == 0 { instance_name(d) } else { chosen.map_or(instance_name(d), |i| i.name.clone()) },
                 spec: if e % 4 == 0 { spec(c, d) } else { chosen.map_or(spec(c, d), |i| i.spec.clone()) },

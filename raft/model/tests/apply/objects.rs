@@ -11,7 +11,7 @@ use basalt_model::network::{Network, NetworkKind};
 use basalt_model::pool::{Pool, PoolKind, PoolStatus};
 use basalt_model::profile::Profile;
 use basalt_model::project::Project;
-use basalt_model::warning::{self, Cause};
+use basalt_model::warning::{self, WarningKey};
 use basalt_model::{AliasKey, ClusterState, Command, Generation, InProject, Timestamp, WarningId};
 use uuid::Uuid;
 
@@ -90,7 +90,7 @@ pub(crate) fn warning_command([a, b, c, d]: [u8; 4], at: Timestamp) -> WarningCo
     match d % 4 {
         0 | 1 => WarningCommand::Raise {
             id,
-            cause: Cause {
+            cause: WarningKey {
                 kind: *pick(&[warning::Kind::OfflineMember, warning::Kind::PoolFilling], b),
                 project: None,
                 entity: (b / 2 % 2).to_string(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_model::instance::{CopyOf, Devices, Instance, Intent, Kind, Origin, Placement, Run, Spec};
 use basalt_model::member::{Announcement, Duty, Health, Member};
 use basalt_model::project::Project;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     AliasName, ClusterState, Epoch, Fingerprint, Generation, GroupName, InProject, InstanceId, InstanceName,
     MemberName, NetworkName, NodeId, PoolName, ProfileName, ProjectName, SnapshotId, Timestamp, TokenId,
@@ -187,9 +187,9 @@ pub(crate) fn instance(state: &ClusterState, [a, b, c, d, e]: [u8; 5]) -> Instan
         generation: Generation(7),
         spec: spec(d, e),
         placement_target: match e % 8 {
-            0 => Target::Member(member_name(d)),
-            1 => Target::Group(group(d)),
-            _ => Target::Any,
+            0 => PlacementTarget::Member(member_name(d)),
+            1 => PlacementTarget::Group(group(d)),
+            _ => PlacementTarget::Any,
         },
         desired_run: Run { intent, request_number: 9, start_number: 9, ..Run::stopped() },
         placement: Placement::On { node: node(a), epoch: Epoch(9) },
@@ -214,7 +214,7 @@ pub(crate) fn copy(state: &ClusterState, fields: [u8; 5]) -> Instance {
     copy.spec.origin =
         Origin::Copy(Box::new(CopyOf { source: source.id, source_snapshot: point, snapshot_id_pairs: snapshots }));
     copy.project = source.project.clone();
-    copy.placement_target = Target::Any;
+    copy.placement_target = PlacementTarget::Any;
     copy
 }
 

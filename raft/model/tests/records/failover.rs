@@ -3,18 +3,18 @@
 use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, VolumeCommand};
 use basalt_model::decision::warning::find_problems;
 use basalt_model::evacuation::{Evacuation, Stage};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::{CopyOf, Intent, LiveStage, Origin, Phase, Report, StopMode};
 use basalt_model::level::{LEVEL_9, LEVEL_10};
 use basalt_model::member::{Duty, Health};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::{self, CustomVolume};
 use basalt_model::warning::Kind;
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp, testing};
 
 use crate::records::world::{A, B, World, abort, id, run, shot, take};
 
-const ROUND: Round = Round { term: 3, number: 1 };
+const ROUND: DecisionRound = DecisionRound { term: 3, number: 1 };
 const OFFLINE: Health = Health::Offline { since: Timestamp(5) };
 
 /// An instance that runs on the first member, and of which the second one has a copy.
@@ -32,7 +32,7 @@ fn copies(name: &str, node: NodeId) -> Command {
     Command::Instance(InstanceCommand::SetStandbys { id: id(name), nodes: [node].into() })
 }
 
-fn begin(round: Round) -> Command {
+fn begin(round: DecisionRound) -> Command {
     Command::Failover(FailoverCommand::BeginRound { round, max_lease_ms: 20_000 })
 }
 
@@ -44,7 +44,7 @@ fn fence(node: NodeId, at: u64) -> Command {
     Command::Failover(FailoverCommand::Fence { node, at: Timestamp(at), planned_members: Default::default() })
 }
 
-fn take_over(name: &str, epoch: u64, to: NodeId, round: Round) -> Command {
+fn take_over(name: &str, epoch: u64, to: NodeId, round: DecisionRound) -> Command {
     Command::Failover(FailoverCommand::TakeOver { id: id(name), epoch: Epoch(epoch), to, round })
 }
 
@@ -61,8 +61,8 @@ fn health(id: NodeId, health: Health) -> Command {
 }
 
 /// Placement on this member alone.
-fn only(world: &World, node: NodeId) -> Target {
-    Target::Member(world.0.members.get(&node).unwrap().name.clone())
+fn only(world: &World, node: NodeId) -> PlacementTarget {
+    PlacementTarget::Member(world.0.members.get(&node).unwrap().name.clone())
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_guest_that_was_paused_or_evacuated_starts_at_its_target() {
         world.ok(run(if is_paused { Intent::Frozen } else { Intent::Stopped }));
         world.phase(if is_paused { Phase::Frozen } else { Phase::Stopped }, 2);
         let origin = A;
-        let target = Target::Any;
+        let target = PlacementTarget::Any;
         let stage = Stage::Idle;
         let order = Timestamp(1);
         let evacuation = Evacuation {
@@ -184,7 +184,7 @@ fn a_guest_that_was_stopped_to_be_moved_is_to_run() {
     let mut web = testing::instance("web");
     for (starts, moves, expected) in [(true, true, true), (false, true, false), (true, false, false)] {
         let origin = A;
-        let target = Target::Any;
+        let target = PlacementTarget::Any;
         let stage = Stage::Leaving { from: A, moves_away: moves };
         let order = Timestamp(1);
         web.pending.evacuation = Some(Evacuation {
@@ -297,7 +297,7 @@ fn the_warning_about_a_kept_disk_says_whose_it_was() {
 fn only_decisions_of_the_last_round_count() {
     let mut world = copied();
     world.ok(guard("a", 1));
-    let next = Round { number: 2, ..ROUND };
+    let next = DecisionRound { number: 2, ..ROUND };
     world.ok(begin(next));
     world.ok(begin(next));
     assert!(matches!(world.refused(begin(ROUND)), Rejected::Stale(_)));
@@ -305,7 +305,10 @@ fn only_decisions_of_the_last_round_count() {
         matches!(world.refused(take_over("a", 1, B, ROUND)), Rejected::Stale(_)),
         "the lease may have been renewed"
     );
-    assert!(matches!(world.refused(begin(Round { term: 2, number: 9 })), Rejected::Stale(_)), "of a former leader");
+    assert!(
+        matches!(world.refused(begin(DecisionRound { term: 2, number: 9 })), Rejected::Stale(_)),
+        "of a former leader"
+    );
     world.ok(take_over("a", 1, B, next));
 }
 
@@ -422,7 +425,7 @@ fn a_failover_is_recorded_as_the_cause_of_the_placement() {
         world.ok(command);
     }
     let placed = world.get("a").pending.placement_reason.as_ref().unwrap();
-    assert_eq!((placed.cause, placed.previous_owner), (basalt_model::instance::Cause::Failover, Some(A)));
+    assert_eq!((placed.cause, placed.previous_owner), (basalt_model::instance::PlacementEvent::Failover, Some(A)));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use basalt_model::evacuation::{self, Evacuation, Mode, ORIGIN_KEY, Order, Task};
 use basalt_model::instance::{Intent, LiveStage, MovePlan, Origin, Phase, Placement, StopMode};
 use basalt_model::level::LEVEL_9;
 use basalt_model::member::{Duty, Health};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     Command, Epoch, Generation, InstanceName, NodeId, PoolName, Rejected, Timestamp, VolumeId, testing,
 };
@@ -99,7 +99,7 @@ fn a_member_that_goes_takes_no_instance_with_it_that_was_on_its_way_there() {
 fn evacuation(stage: evacuation::Stage) -> Evacuation {
     Evacuation {
         origin_member: A,
-        original_placement_target: Target::Any,
+        original_placement_target: PlacementTarget::Any,
         starts_afterwards: true,
         stage,
         ordered_at: Timestamp(9),
@@ -338,12 +338,14 @@ fn the_members_with_copies_are_others_than_the_owner() {
     world.ok(keep(&[B]));
     let copy = VolumeId::standby(id("a"), B);
     let pool = PoolName::new("p").unwrap();
-    assert!(world.0.keeps_standby(B, copy, &pool));
-    assert!(!world.0.keeps_standby(A, copy, &pool) && !world.0.keeps_standby(B, id("a").into(), &pool));
+    assert!(world.0.must_keep_standby_copy(B, copy, &pool));
+    assert!(
+        !world.0.must_keep_standby_copy(A, copy, &pool) && !world.0.must_keep_standby_copy(B, id("a").into(), &pool)
+    );
     // Once it is placed there, a scan of the pools finds that the copy is orphaned.
     world.ok(world.relocate(B, world.plan()));
     world.ok(landed(2));
-    assert!(!world.0.keeps_standby(B, copy, &pool) && world.0.may_remove_volume_data(copy, Epoch(1)));
+    assert!(!world.0.must_keep_standby_copy(B, copy, &pool) && world.0.may_remove_volume_data(copy, Epoch(1)));
     world.ok(keep(&[A]));
     world.ok(Command::Member(MemberCommand::Remove { id: A, force: false }));
     assert_eq!(world.0.standby_members_of(id("a")).count(), 0);
@@ -356,8 +358,8 @@ fn a_copy_stays_while_the_owner_of_its_instance_is_offline() {
     let pool = PoolName::new("p").unwrap();
     for (health, stays) in [(Health::Offline { since: Timestamp(1) }, true), (Health::Online, false)] {
         world.ok(Command::Member(MemberCommand::SetHealth { id: A, health }));
-        assert_eq!(world.0.keeps_standby(B, copy, &pool), stays, "{health:?}: another member was chosen");
-        assert!(!world.0.keeps_standby(B, id("a").into(), &pool), "{health:?}: it is no copy");
+        assert_eq!(world.0.must_keep_standby_copy(B, copy, &pool), stays, "{health:?}: another member was chosen");
+        assert!(!world.0.must_keep_standby_copy(B, id("a").into(), &pool), "{health:?}: it is no copy");
     }
 }
 
@@ -373,7 +375,7 @@ fn the_copy_of_a_lost_instance_stays() {
 
 #[test]
 fn the_last_change_of_owner_is_explained_from_level_10() {
-    use basalt_model::instance::Cause;
+    use basalt_model::instance::PlacementEvent;
     let placed = |world: &World, name| {
         world.get(name).pending.placement_reason.clone().map(|p| (p.cause, p.previous_owner, p.why))
     };
@@ -398,7 +400,7 @@ fn the_last_change_of_owner_is_explained_from_level_10() {
     world.0.feature_level = basalt_model::level::LEVEL_10;
     world.ok(choose("b", 1, B, "emptier"));
     world.refused(choose("b", 1, A, "late"));
-    assert_eq!(placed(&world, "b"), Some((Cause::Creation, None, "emptier".into())));
+    assert_eq!(placed(&world, "b"), Some((PlacementEvent::Creation, None, "emptier".into())));
     world.ok(begin(&world));
     world.ok(choose("a", 3, A, "first try"));
     world.ok(abort(3));
@@ -406,10 +408,10 @@ fn the_last_change_of_owner_is_explained_from_level_10() {
     world.ok(begin(&world));
     world.ok(choose("a", 4, A, "second try"));
     world.ok(landed(4));
-    assert_eq!(placed(&world, "a"), Some((Cause::Move, Some(B), "second try".into())));
+    assert_eq!(placed(&world, "a"), Some((PlacementEvent::Move, Some(B), "second try".into())));
     world.ok(order(A, Task::Evacuate(Mode::PerInstance), 9));
     world.ok(step(None, Some(evacuation(evacuation::Stage::Leaving { from: A, moves_away: true })), None));
     world.ok(world.relocate(B, world.plan()));
     world.ok(landed(5));
-    assert_eq!(placed(&world, "a"), Some((Cause::Evacuation, Some(A), String::new())));
+    assert_eq!(placed(&world, "a"), Some((PlacementEvent::Evacuation, Some(A), String::new())));
 }

@@ -10,7 +10,7 @@ use basalt_model::level::{LEVEL_9, LEVEL_10, LEVEL_11};
 use basalt_model::member::Group;
 use basalt_model::network::{Network, NetworkKind};
 use basalt_model::snapshot::Stage;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     AclName, BackupName, Command, GroupName, InstanceName, MemberName, NetworkName, ProfileName, ProjectName,
     Timestamp, VolumeName, testing,
@@ -39,10 +39,10 @@ fn projects_and_targets_follow_a_group() {
             config: testing::map(&[]),
         })));
         world.0.projects.get_mut(&project).unwrap().config.insert(KEY.into(), "older,old".into());
-        world.0.instances.get_mut(&id("a")).unwrap().placement_target = Target::Group(group("old"));
+        world.0.instances.get_mut(&id("a")).unwrap().placement_target = PlacementTarget::Group(group("old"));
         world.ok(Command::Member(MemberCommand::RenameGroup { name: group("old"), to: group("new") }));
         assert_eq!(world.0.projects.get(&project).unwrap().config[KEY], format!("older,{expected}"));
-        assert_eq!(world.get("a").placement_target, Target::Group(group(expected)));
+        assert_eq!(world.get("a").placement_target, PlacementTarget::Group(group(expected)));
     }
 }
 
@@ -51,9 +51,9 @@ fn targets_follow_a_member() {
     let member = |name: &str| MemberName::new(name).unwrap();
     for (mut world, expected) in worlds() {
         world.ok(Command::Member(MemberCommand::Rename { id: A, name: member("old") }));
-        world.0.instances.get_mut(&id("a")).unwrap().placement_target = Target::Member(member("old"));
+        world.0.instances.get_mut(&id("a")).unwrap().placement_target = PlacementTarget::Member(member("old"));
         world.ok(Command::Member(MemberCommand::Rename { id: A, name: member("new") }));
-        assert_eq!(world.get("a").placement_target, Target::Member(member(expected)));
+        assert_eq!(world.get("a").placement_target, PlacementTarget::Member(member(expected)));
     }
 }
 

@@ -3,7 +3,7 @@
 use basalt_model::command::{ClusterCommand, Init, InstanceCommand, PoolCommand, SnapshotCommand};
 use basalt_model::instance::{CopyOf, Instance, Intent, MovePlan, Origin, Phase, Report, StopMode};
 use basalt_model::member::Member;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     ClusterState, Command, Epoch, Generation, InstanceId, NodeId, Rejected, SnapshotId, SnapshotName, Timestamp,
     invariant, testing,
@@ -93,7 +93,7 @@ impl World {
 
     pub(crate) fn plan(&self) -> MovePlan {
         let found = self.get("a").clone();
-        MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec: found.spec }
+        MovePlan { placement_target: PlacementTarget::Any, project: found.project, name: found.name, spec: found.spec }
     }
 
     pub(crate) fn relocate(&self, to: NodeId, plan: MovePlan) -> Command {

@@ -61,7 +61,7 @@ fn a_scheduled_backup_is_a_snapshot_that_nobody_sees() {
     let epoch = Epoch(1);
     world.ok(Command::Snapshot(SnapshotCommand::Taken { instance, id: shot(1), epoch, size: 1 }));
     let backup = world.0.backups_of(of).next().unwrap().clone();
-    assert!(backup.is_ready() && world.0.is_in_transit_to_target(&backup));
+    assert!(backup.is_ready() && world.0.is_being_sent_to_backup_target(&backup));
     world.ok(end(of, 1, None));
     world.ok(end(of, 1, Some("it comes twice")));
     assert_eq!(outcome(&world, of), (7, None));
@@ -162,7 +162,7 @@ fn the_backups_of_attached_volumes_follow_that_of_the_root() {
     ] {
         let mut world = with_volume().0;
         world.ok(begin(root, 1));
-        assert!(world.0.is_in_transit_to_target(world.0.backups_of(id(1)).next().unwrap()));
+        assert!(world.0.is_being_sent_to_backup_target(world.0.backups_of(id(1)).next().unwrap()));
         for (command, stage) in steps {
             world.ok(command.clone());
             assert_eq!(world.0.backups_of(id(1)).next().unwrap().stage, stage, "{command:?}");

@@ -4,7 +4,7 @@ use basalt_model::backup::{Options, Subject};
 use basalt_model::command::{BackupCommand, InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{Intent, MovePlan};
 use basalt_model::snapshot::Stage;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::volume::Report;
 use basalt_model::{BackupName, Command, Epoch, Rejected, SnapshotId, Timestamp, VolumeId};
 
@@ -98,7 +98,8 @@ fn a_move_ends_backups() {
     let found = world.get("a").clone();
     world.ok(backup(found.id.into(), 1, "backup0"));
     world.ok(reported(&world, 1, |epoch, id| SnapshotCommand::Taken { instance: found.id, id, epoch, size: 1 }));
-    let plan = MovePlan { placement_target: Target::Any, project: found.project, name: found.name, spec: found.spec };
+    let plan =
+        MovePlan { placement_target: PlacementTarget::Any, project: found.project, name: found.name, spec: found.spec };
     let begin = InstanceCommand::Move { id: found.id, to: Some(B), plan: Box::new(plan), expected_generation: None };
     world.ok(Command::Instance(begin));
     assert_eq!(stages(&world, found.id.into()), [Stage::Ready], "an aborted move changes nothing");

@@ -1,7 +1,7 @@
 //! Failover of instances with their volumes.
 
 use basalt_model::command::{FailoverCommand, InstanceCommand};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::{Intent, Kind};
 use basalt_model::level::LEVEL_9;
 use basalt_model::volume::{CustomVolume, Work};
@@ -38,7 +38,7 @@ fn guard(name: &str) -> Command {
 
 fn take_over(name: &str) -> Command {
     let id = testing::instance(name).id;
-    let round = Round::default();
+    let round = DecisionRound::default();
     Command::Failover(FailoverCommand::TakeOver { id, epoch: Epoch(1), to: B, round })
 }
 
@@ -91,7 +91,9 @@ fn what_keeps_a_group_from_failing_over_is_named() {
 fn a_volume_has_a_copy_while_it_is_attached() {
     let mut world = sharing();
     let copy = VolumeId::standby(id(1), B);
-    assert!(world.0.keeps_standby(B, copy, &pool("p")) && !world.0.keeps_standby(B, copy, &pool("q")));
+    assert!(
+        world.0.must_keep_standby_copy(B, copy, &pool("p")) && !world.0.must_keep_standby_copy(B, copy, &pool("q"))
+    );
     world.ok(world.attach("a", None));
-    assert!(!world.0.keeps_standby(B, copy, &pool("p")) && world.0.may_remove_volume_data(copy, Epoch(1)));
+    assert!(!world.0.must_keep_standby_copy(B, copy, &pool("p")) && world.0.may_remove_volume_data(copy, Epoch(1)));
 }

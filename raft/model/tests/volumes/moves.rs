@@ -2,7 +2,7 @@
 
 use basalt_model::command::{InstanceCommand, MemberCommand, VolumeCommand};
 use basalt_model::instance::{Instance, Kind, MovePlan};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::volume::{Content, CustomVolume, Report, Work};
 use basalt_model::{Command, Epoch, NodeId, Rejected, Timestamp};
@@ -23,7 +23,7 @@ impl World {
 
     fn away(&self, called: &str, to: Option<NodeId>) -> Command {
         let Instance { id, project, name, spec, .. } = self.get(called).clone();
-        let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+        let plan = Box::new(MovePlan { placement_target: PlacementTarget::Any, project, name, spec });
         Command::Instance(InstanceCommand::Move { id, to, plan, expected_generation: None })
     }
 
@@ -139,7 +139,7 @@ fn a_move_to_another_pool_leaves_the_volumes_alone() {
     world.ok(world.attach("b", Some(&mount("data"))));
     let Instance { id, project, name, mut spec, .. } = world.get("a").clone();
     spec.devices.extend(testing::root_disk("q"));
-    let plan = Box::new(MovePlan { placement_target: Target::Any, project, name, spec });
+    let plan = Box::new(MovePlan { placement_target: PlacementTarget::Any, project, name, spec });
     world.ok(Command::Instance(InstanceCommand::Move { id, to: Some(A), plan, expected_generation: None }));
     assert!(world.0.volumes_moving_with(id).is_empty());
     world.commit("a");

@@ -1,7 +1,7 @@
 //! Volumes in a shared pool.
 
 use basalt_model::command::{FailoverCommand, InstanceCommand, MemberCommand, ProfileCommand, VolumeCommand};
-use basalt_model::failover::Round;
+use basalt_model::failover::DecisionRound;
 use basalt_model::instance::{Intent, MovePlan};
 use basalt_model::pool::PoolKind;
 use basalt_model::volume::{Custody, CustomVolume};
@@ -105,7 +105,7 @@ fn a_failover_needs_no_copy_and_loses_nothing() {
     let refused = world.refused(Command::Member(MemberCommand::Remove { id: A, force: true }));
     assert!(refused.to_string().contains("cluster fence"), "{refused}");
     let take_over =
-        Command::Failover(FailoverCommand::TakeOver { id: a, epoch: Epoch(1), to: B, round: Round::default() });
+        Command::Failover(FailoverCommand::TakeOver { id: a, epoch: Epoch(1), to: B, round: DecisionRound::default() });
     world.busy(take_over.clone(), "may still run");
     world.ok(Command::Failover(FailoverCommand::SetLeaseGuard { id: a, epoch: Epoch(1), is_guarded: true }));
     world.ok(take_over);

@@ -262,7 +262,7 @@ pub(super) const fn address_or_none<T: FromStr>() -> ValueFormat<T> {
 }
 
 /// One of the numbers that `words` lists.
-pub(super) const fn number_of<T: FromStr>(words: &'static [&'static str]) -> ValueFormat<T> {
+pub(super) const fn one_of_numbers<T: FromStr>(words: &'static [&'static str]) -> ValueFormat<T> {
     value_format(Check::OneOf(words), from_text)
 }
 

@@ -15,7 +15,7 @@ use ipnet::IpNet;
 
 use super::check::{
     ADDRESSES, ARCHITECTURE, BOOL, DOMAIN, EXPIRY, HTTPS_URL, LINE, NETWORKS, ORIGIN, PROXY, REMOTES, SIZE, TEXT,
-    number, number_of, one_of,
+    number, one_of, one_of_numbers,
 };
 use super::parse::Proxy;
 use super::{Family, Key, OptionalKey, table};
@@ -47,11 +47,11 @@ table! {
         "Number of instances moved or stopped concurrently when a member is evacuated or restored.", live,
         since(LEVEL_9);
     IMAGES_MINIMAL_REPLICA: Key<i64> = "cluster.images_minimal_replica",
-        number_of(&["-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"]), "3",
+        one_of_numbers(&["-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"]), "3",
         "Number of members that hold a copy of each image; -1 for all.", live;
     JOIN_TOKEN_EXPIRY: Key<u64> = "cluster.join_token_expiry", EXPIRY, "3H",
         "How long a join token is valid.", live;
-    MAX_VOTERS: OptionalKey<usize> = "cluster.max_voters", number_of(&["3", "5"]), "3, or 5 from seven members",
+    MAX_VOTERS: OptionalKey<usize> = "cluster.max_voters", one_of_numbers(&["3", "5"]), "3, or 5 from seven members",
         "Number of voting members in the Raft group.", live;
     MIGRATION_CHANNELS: Key<u8> = "cluster.migration_channels", number(0, 16), "0",
         "Parallel connections for the memory in a live migration with QEMU (multifd). With 0, multifd is used only \

@@ -6,7 +6,7 @@ use crate::keys::Entry;
 
 impl Entry {
     /// Checks the part of `name` that matches the `*`, by the rules of the feature level `level`.
-    pub(in crate::keys) fn accepts_name(&self, name: &str, level: u32) -> Result<(), String> {
+    pub(in crate::keys) fn check_wildcard_part(&self, name: &str, level: u32) -> Result<(), String> {
         if self.checked_since_level > level {
             return Ok(());
         }

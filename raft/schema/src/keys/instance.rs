@@ -328,17 +328,17 @@ pub fn has_guest_api(config: &Config) -> bool {
 }
 
 /// Whether the guest may download images through the guest API.
-pub fn has_guest_images(config: &Config) -> bool {
+pub fn may_download_images_through_guest_api(config: &Config) -> bool {
     SECURITY_GUESTAPI_IMAGES.of(config) || SECURITY_DEVLXD_IMAGES.of(config)
 }
 
 /// Returns the key that stores the host's name for an interface.
-pub fn host_name_key(device: &str) -> String {
+pub fn host_interface_name_key(device: &str) -> String {
     VOLATILE.key_for(format_args!("{device}.host_name"))
 }
 
 /// Returns the key that stores a container's name for an interface.
-pub fn guest_name_key(device: &str) -> String {
+pub fn guest_interface_name_key(device: &str) -> String {
     VOLATILE.key_for(format_args!("{device}.name"))
 }
 
@@ -355,7 +355,7 @@ pub fn last_idmap_key() -> String {
 
 /// Returns the keys that store the generated MAC address and names of an interface.
 pub fn interface_keys(device: &str) -> [String; 3] {
-    [hwaddr_key(device), host_name_key(device), guest_name_key(device)]
+    [hwaddr_key(device), host_interface_name_key(device), guest_interface_name_key(device)]
 }
 
 /// Limits on huge pages, by their size.

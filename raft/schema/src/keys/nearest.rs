@@ -39,7 +39,7 @@ mod tests {
     use crate::keys::{disk, instance};
 
     #[test]
-    fn a_slip_is_recognised() {
+    fn a_typo_gets_a_suggestion() {
         let suggestion_for = |name: &str| suggestion_suffix(instance::TABLE, name, u32::MAX);
         for typo in ["limits.memry", "limit.memory", "limits.memroy", "limits.memoryy"] {
             assert_eq!(suggestion_for(typo), ": did you mean limits.memory?", "{typo}");
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn only_keys_that_all_members_know_are_named() {
+    fn only_keys_that_all_members_know_are_suggested() {
         let newest = instance::TABLE.iter().filter(|entry| entry.name.len() > 6 && !entry.name.contains('*'));
         let newest = newest.max_by_key(|entry| entry.since_level).unwrap();
         let typo = format!("{}x", newest.name);

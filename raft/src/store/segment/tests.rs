@@ -11,7 +11,7 @@ proptest! {
         let found = scan(Path::new("x"), &bytes, true);
         prop_assert!(found.is_err());
         let _ = records(&bytes).count();
-        let _ = is_unused(&bytes, 1);
+        let _ = has_incomplete_first_write(&bytes, 1);
     }
 
     #[test]

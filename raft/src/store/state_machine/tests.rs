@@ -22,7 +22,7 @@ fn large() -> ClusterState {
 
 fn state_machine(dir: &TempDir) -> StateMachine {
     let metrics = Metrics::register(&prometheus::Registry::new()).unwrap();
-    StateMachine::open(dir.path().to_owned(), Channels::default(), metrics).unwrap()
+    StateMachine::open(dir.path().to_owned(), StateChannels::default(), metrics).unwrap()
 }
 
 /// The engine purges the log up to the installed snapshot: an older one on disk would leave a gap.

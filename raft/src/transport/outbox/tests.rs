@@ -56,7 +56,7 @@ fn requests_are_merged_while_the_member_is_busy() {
 #[test]
 fn a_member_that_catches_up_is_not_held_back() {
     let now = Instant::now();
-    for much in [request(0, MAX_ENTRIES, 0), sized(0, 1, 0, usize::try_from(MAX_BATCH_BYTES).unwrap())] {
+    for much in [request(0, MAX_ENTRIES_PER_MESSAGE, 0), sized(0, 1, 0, usize::try_from(MAX_BATCH_BYTES).unwrap())] {
         let outbox = holding(much, now);
         assert!(outbox.is_full());
         assert_eq!(outbox.send_time(Urgency::Learner, MAX_UNANSWERED), Some(now));

@@ -9,7 +9,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables};
+use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_tpm_directory, is_uefi_variables_file};
 use basalt_storage::confined::{MAX_DEPTH, MAX_PATH};
 use basalt_storage::disk::STATE_DIRECTORY;
 use basalt_storage::image::rules::{Action, METADATA, TEMPLATES};
@@ -49,7 +49,7 @@ impl Subject {
     }
 
     /// The directory of a snapshot or, for an empty name, of the volume itself.
-    pub(super) fn state_directory(self, snapshot: &str) -> String {
+    pub(super) fn part_directory(self, snapshot: &str) -> String {
         match snapshot {
             "" => format!("backup/{}", self.main_directory()),
             name => format!("backup/{}/{name}", self.snapshots_directory()),
@@ -202,7 +202,7 @@ impl Layout {
             (Subject::Vm, [name]) if *name == VM_HARDWARE_FILE.as_bytes() => {
                 Some(Path::new(STATE_DIRECTORY).join(VM_HARDWARE_FILE))
             }
-            (Subject::Vm, [name]) if is_uefi_variables(name) => {
+            (Subject::Vm, [name]) if is_uefi_variables_file(name) => {
                 Some(Path::new(STATE_DIRECTORY).join(OsStr::from_bytes(name)))
             }
             (Subject::Vm, [top_name, rest @ ..]) if is_tpm_directory(top_name) && !rest.is_empty() => {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn members_have_their_place() {
+    fn members_are_classified_and_mapped_to_volume_paths() {
         let container = layout(Subject::Container);
         let tree = |state, inner: &[&'static str]| {
             Ok(MemberRole::Tree(state, inner.iter().map(|part| part.as_bytes()).collect()))

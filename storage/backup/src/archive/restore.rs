@@ -77,7 +77,7 @@ impl BackupFile {
         };
         let BackupFile { mut input, chunks, reader, .. } = self;
         let snapshots = contents.snapshots.iter().map(|snapshot| snapshot.name.clone()).collect();
-        let context = Arc::new(Job {
+        let context = Arc::new(RestoreContext {
             layout: Layout { subject: contents.subject, snapshots },
             contents: contents.clone(),
             error_context: error_context.to_owned(),
@@ -99,7 +99,7 @@ impl BackupFile {
 async fn build_states(
     build: &mut dyn Build,
     mut reader: Reader,
-    context: Arc<Job>,
+    context: Arc<RestoreContext>,
     contents: &Contents,
 ) -> Result<(), Error> {
     let mut missing_snapshots: Vec<&str> = contents.snapshots.iter().map(|snapshot| snapshot.name.as_str()).collect();
@@ -152,22 +152,22 @@ async fn build_states(
 
 /// Runs blocking work on the file.
 async fn run_blocking<T: Send + 'static>(
-    context: &Arc<Job>,
-    work: impl FnOnce(&Job) -> Result<T, Error> + Send + 'static,
+    context: &Arc<RestoreContext>,
+    work: impl FnOnce(&RestoreContext) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let context = context.clone();
     spawn_blocking("unpack backup", move || work(&context)).await?
 }
 
 /// Parameters of the blocking part of a restore.
-struct Job {
+struct RestoreContext {
     layout: Layout,
     contents: Contents,
     error_context: String,
     progress: Progress,
 }
 
-impl Job {
+impl RestoreContext {
     /// Returns how the owner IDs of the files in a state were shifted.
     fn id_map(&self, state: State) -> &ForeignIdMap {
         match state {

@@ -13,7 +13,7 @@ use basalt_runtime::spawn_blocking;
 use basalt_storage::btrfs::stream::{Attribute, COMMAND_HEADER_BYTES, Kind, Stream, encode};
 use basalt_storage::image::archive::Entry;
 use basalt_storage::image::pack::dense_layout;
-use basalt_storage::{Error, Native, Point, Progress, Store};
+use basalt_storage::{Error, NativeStreams, Point, Progress, Store};
 
 use super::part::ArchiveWriter;
 use super::{BTRFS, CONFIG_FILE, Part};
@@ -102,7 +102,7 @@ impl Streams {
 }
 
 /// Returns the pool's interface for streams in the native format of its file system, if that format is Btrfs.
-fn btrfs_streams(store: &Store) -> Option<&dyn Native> {
+fn btrfs_streams(store: &Store) -> Option<&dyn NativeStreams> {
     store.native_streams.as_deref().filter(|native| native.format() == BTRFS)
 }
 
@@ -132,7 +132,7 @@ fn config_commands(content: &[u8]) -> Vec<u8> {
 
 /// Calls `work`, which may block, with the stream of `source`.
 async fn read<T: Send + 'static>(
-    native: &dyn Native,
+    native: &dyn NativeStreams,
     source: StreamSource,
     work: impl FnOnce(BlockingReader) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Error> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use basalt_model::image::Compression;
-use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_uefi_variables};
+use basalt_model::instance::{VM_HARDWARE_FILE, VM_TPM_DIRECTORY, is_uefi_variables_file};
 use basalt_model::{Timestamp, VolumeId};
 use basalt_runtime::spawn_blocking;
 use basalt_storage::confined::Tree;
@@ -105,7 +105,7 @@ impl Export {
         }
         for (number, part) in self.parts.iter().enumerate() {
             if let Some(streams) = &self.streams {
-                let path = format!("{}.bin", self.subject.state_directory(&part.name)).into();
+                let path = format!("{}.bin", self.subject.part_directory(&part.name)).into();
                 let entry = Entry { mode: 0o600, modified: modified_at, ..Entry::new(path, Kind::File) };
                 let source =
                     super::streams::PartSource { store, volume: self.volume, parts: &self.parts, part_index: number };
@@ -164,7 +164,7 @@ struct PartWriter {
 impl PartWriter {
     fn write(self, view: &TreeView, mut archive: ArchiveWriter) -> io::Result<ArchiveWriter> {
         let volume = Tree::open(view.volume_directory())?;
-        let part_directory = self.subject.state_directory(&self.part.name);
+        let part_directory = self.subject.part_directory(&self.part.name);
         // The files may have uids and gids that were shifted into the host's range. The archive gets the guest's ids.
         let id_translation = Unshift::of(view.id_map());
         if self.subject != Subject::Volume {
@@ -208,7 +208,9 @@ impl PartWriter {
         if self.subject == Subject::Vm && volume.exists(state_directory)? {
             let names = volume.read_dir(state_directory)?.into_iter().filter_map(|entry| entry.name.into_string().ok());
             files.extend(
-                names.filter(|name| is_uefi_variables(name.as_bytes())).map(|name| (state_directory.join(&name), name)),
+                names
+                    .filter(|name| is_uefi_variables_file(name.as_bytes()))
+                    .map(|name| (state_directory.join(&name), name)),
             );
         }
         for (source_path, name) in files {

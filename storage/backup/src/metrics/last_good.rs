@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use basalt_model::backup_target::{Contents, Series};
+use basalt_model::backup_target::{CheckedContents, Series};
 use basalt_model::level::LEVEL_11;
 use basalt_model::{BackupTargetName, ClusterState, Timestamp, VolumeId};
 use basalt_runtime::{Shutdown, error_chain};
@@ -33,7 +33,7 @@ type CheckedSeries = BTreeMap<SeriesKey, (Series, Instant)>;
 
 impl BackupMetrics {
     /// Keeps the times of the last good backups current, until shutdown.
-    pub async fn follow_targets(self, targets: Arc<BackupTargets>, shutdown: Shutdown) {
+    pub async fn track_last_good_backups(self, targets: Arc<BackupTargets>, shutdown: Shutdown) {
         let check_loop = async {
             let mut checked_series = CheckedSeries::new();
             loop {
@@ -70,13 +70,13 @@ impl BackupMetrics {
             }
         }
         for (target, due_series) in due_by_target {
-            let result = async { self.read(&targets.open(target).await?, &due_series).await }.await;
+            let result = async { self.read_due_series(&targets.open(target).await?, &due_series).await }.await;
             let readable_volumes = result.unwrap_or_else(|error| {
                 tracing::debug!(backup_target = %target, error = error_chain(&error), "cannot check for damaged backups");
                 BTreeSet::new()
             });
             for (key, series) in due_series {
-                // `Contents` is the result of reading a series: its last good backup, and the number of damaged ones.
+                // `CheckedContents` is the result of reading a series: its last good backup, and the number of damaged ones.
                 let contents =
                     if readable_volumes.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut checked_series = series.clone();
@@ -97,7 +97,7 @@ impl BackupMetrics {
 
     /// Reads each of `due_series` from the repository, and stores the results in `self.last_good`. Returns the volumes
     /// whose series could be read.
-    async fn read(
+    async fn read_due_series(
         &self,
         repository: &Repository,
         due_series: &[(&SeriesKey, &Series)],
@@ -109,7 +109,11 @@ impl BackupMetrics {
                 Ok((last_good, damaged_count)) => {
                     self.last_good.lock().insert(
                         key.clone(),
-                        Contents { as_of_backup_at: series.last_success_at, last_good_at: last_good, damaged_count },
+                        CheckedContents {
+                            as_of_backup_at: series.last_success_at,
+                            last_good_at: last_good,
+                            damaged_count,
+                        },
                     );
                     readable_volumes.insert(key.0);
                 }
@@ -137,7 +141,7 @@ mod tests {
         std::fs::write(dir.path().join(format!("backups/{}", bad.0)), "not a directory").unwrap();
         let metrics = BackupMetrics::register(&prometheus::Registry::new()).unwrap();
         let all = [(&bad, &Series::new(bad.0)), (&good, &Series::new(good.0))];
-        assert_eq!(metrics.read(&repository, &all).await.unwrap(), [good.0].into());
+        assert_eq!(metrics.read_due_series(&repository, &all).await.unwrap(), [good.0].into());
         assert!(metrics.last_good.lock().keys().eq([&good]));
     }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use basalt_model::Timestamp;
 use basalt_model::backup_target::Retention;
-use basalt_storage::{Error, Guid};
+use basalt_storage::{Error, StateGuid};
 use time::OffsetDateTime;
 
 use super::manifest::BackupEntry;
@@ -48,7 +48,7 @@ fn month(time: Timestamp) -> u64 {
 /// Returns the possible bases for a backup made at `backup_time`, best first. Without any, it must be a full backup.
 pub(super) fn candidate_bases<'a>(
     backups: &'a [BackupEntry],
-    damaged: &BTreeSet<Guid>,
+    damaged: &BTreeSet<StateGuid>,
     backup_time: Timestamp,
 ) -> Vec<&'a BackupEntry> {
     let newest_full = backups.iter().rposition(|backup| backup.base.is_none() && backup.taken_at < backup_time);
@@ -72,7 +72,7 @@ pub(super) fn candidate_bases<'a>(
 }
 
 /// Returns a backup and all its bases, the full backup first.
-pub(super) fn chain(backups: &[BackupEntry], guid: Guid) -> Result<Vec<BackupEntry>, Error> {
+pub(super) fn chain(backups: &[BackupEntry], guid: StateGuid) -> Result<Vec<BackupEntry>, Error> {
     let mut chain: Vec<BackupEntry> = Vec::new();
     let mut next_guid = Some(guid);
     while let Some(guid) = next_guid {
@@ -98,8 +98,8 @@ fn is_manual(backup: &BackupEntry) -> bool {
 }
 
 /// The newest backup, and the first one of each period that is kept.
-fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<Guid> {
-    let mut retained_guids: BTreeSet<Guid> = backups.last().map(|newest| newest.guid).into_iter().collect();
+fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<StateGuid> {
+    let mut retained_guids: BTreeSet<StateGuid> = backups.last().map(|newest| newest.guid).into_iter().collect();
     let period_counts: [(Period, usize); 4] =
         [(hour, retention.hourly), (day, retention.daily), (week, retention.weekly), (month, retention.monthly)];
     for (period, count) in period_counts {
@@ -115,7 +115,7 @@ fn retained_backups(backups: &[BackupEntry], retention: Retention) -> BTreeSet<G
 /// age.
 pub(super) fn expired_backups<'a>(
     backups: &'a [BackupEntry],
-    damaged_guids: &BTreeSet<Guid>,
+    damaged_guids: &BTreeSet<StateGuid>,
     retention: Retention,
     now: Timestamp,
 ) -> Vec<&'a BackupEntry> {
@@ -129,7 +129,7 @@ pub(super) fn expired_backups<'a>(
         |backup: &BackupEntry| now.secs().saturating_sub(backup.taken_at.secs()) / DAY_SECS < retention.daily as u64;
     retained_guids
         .extend(backups.iter().filter(|backup| is_manual(backup) && is_recent(backup)).map(|backup| backup.guid));
-    let mut unvisited_guids: Vec<Guid> = retained_guids.iter().copied().collect();
+    let mut unvisited_guids: Vec<StateGuid> = retained_guids.iter().copied().collect();
     while let Some(dependent_guid) = unvisited_guids.pop() {
         let base = backups.iter().find(|backup| backup.guid == dependent_guid).and_then(|backup| backup.base);
         unvisited_guids.extend(base.filter(|base| retained_guids.insert(*base)));
@@ -150,12 +150,12 @@ mod tests {
         Timestamp((MONDAY + days * DAY_SECS + hours * HOUR_SECS) * 1_000_000)
     }
 
-    fn guid(number: usize) -> Guid {
-        Guid(Uuid::from_u128(number as u128))
+    fn guid(number: usize) -> StateGuid {
+        StateGuid(Uuid::from_u128(number as u128))
     }
 
     /// Returns backups made at these times, each with its best base.
-    fn made(times: impl IntoIterator<Item = Timestamp>) -> Vec<BackupEntry> {
+    fn backups_taken_at(times: impl IntoIterator<Item = Timestamp>) -> Vec<BackupEntry> {
         let mut all: Vec<BackupEntry> = Vec::new();
         for (number, at) in times.into_iter().enumerate() {
             let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     /// Removes the expired backups, and returns the day of each remaining backup, counted from `MONDAY`.
-    fn left(all: &[BackupEntry], keep: Retention) -> Vec<u64> {
+    fn remaining_days(all: &[BackupEntry], keep: Retention) -> Vec<u64> {
         let gone: Vec<BackupEntry> =
             expired_backups(all, &BTreeSet::new(), keep, at(0, 0)).into_iter().copied().collect();
         let mut rest = all.to_vec();
@@ -181,8 +181,18 @@ mod tests {
 
     #[test]
     fn backups_build_on_the_first_of_their_period() {
-        let all = made([at(0, 2), at(0, 3), at(1, 2), at(1, 3), at(6, 2), at(7, 2), at(8, 2), at(31, 2), at(32, 2)]);
-        let bases: Vec<Option<Guid>> = all.iter().map(|saved| saved.base).collect();
+        let all = backups_taken_at([
+            at(0, 2),
+            at(0, 3),
+            at(1, 2),
+            at(1, 3),
+            at(6, 2),
+            at(7, 2),
+            at(8, 2),
+            at(31, 2),
+            at(32, 2),
+        ]);
+        let bases: Vec<Option<StateGuid>> = all.iter().map(|saved| saved.base).collect();
         // The 1st of February is a Thursday.
         let expected = [None, Some(0), Some(0), Some(2), Some(0), Some(0), Some(5), None, Some(7)];
         assert_eq!(bases, expected.map(|base| base.map(guid)));
@@ -192,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_chain_with_a_gap_is_no_backup() {
-        let all = made([at(0, 2), at(1, 2)]);
+        let all = backups_taken_at([at(0, 2), at(1, 2)]);
         assert!(chain(&all[1..], guid(1)).unwrap_err().to_string().contains("on which others build"));
         assert_eq!(chain(&all, guid(9)).unwrap_err().kind(), basalt_storage::ErrorKind::NotFound);
         let circle = [BackupEntry { base: Some(guid(1)), ..all[0] }, all[1]];
@@ -206,24 +216,24 @@ mod tests {
         let weekly = |weekly| Retention { weekly, ..none };
         for (times, keep, expected) in [
             // The newest backup is always kept, with its bases: the first backups of its week and of its month.
-            (made(daily()), none, vec![60, 63, 69]),
-            (made(daily()), Retention { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
-            (made(daily()), weekly(2), vec![31, 56, 60, 63, 69]),
-            (made(daily()), Retention { monthly: 2, ..none }, vec![31, 60, 63, 69]),
-            (made(daily()), Retention { monthly: 9, daily: 1, ..none }, vec![0, 31, 60, 63, 69]),
+            (backups_taken_at(daily()), none, vec![60, 63, 69]),
+            (backups_taken_at(daily()), Retention { daily: 3, ..none }, vec![60, 63, 67, 68, 69]),
+            (backups_taken_at(daily()), weekly(2), vec![31, 56, 60, 63, 69]),
+            (backups_taken_at(daily()), Retention { monthly: 2, ..none }, vec![31, 60, 63, 69]),
+            (backups_taken_at(daily()), Retention { monthly: 9, daily: 1, ..none }, vec![0, 31, 60, 63, 69]),
             // Periods without a backup do not count.
-            (made([at(0, 2), at(9, 2), at(20, 2)]), Retention { daily: 2, ..none }, vec![0, 9, 20]),
-            (made((0..30).map(|hour| at(0, hour))), Retention { hourly: 2, ..none }, vec![0, 1, 1, 1]),
-            (made((0..30).map(|hour| at(0, hour))), Retention { daily: 7, ..none }, vec![0, 1, 1]),
+            (backups_taken_at([at(0, 2), at(9, 2), at(20, 2)]), Retention { daily: 2, ..none }, vec![0, 9, 20]),
+            (backups_taken_at((0..30).map(|hour| at(0, hour))), Retention { hourly: 2, ..none }, vec![0, 1, 1, 1]),
+            (backups_taken_at((0..30).map(|hour| at(0, hour))), Retention { daily: 7, ..none }, vec![0, 1, 1]),
             (Vec::new(), Retention { daily: 7, ..none }, vec![]),
         ] {
-            assert_eq!(left(&times, keep), expected, "{keep:?}");
+            assert_eq!(remaining_days(&times, keep), expected, "{keep:?}");
         }
     }
 
     #[test]
     fn a_manual_backup_is_kept_for_as_many_days_as_daily_ones() {
-        let mut all = made([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
+        let mut all = backups_taken_at([at(0, 1), at(0, 2), at(0, 3), at(0, 4)]);
         // A time that is not the start of a minute marks a manual backup.
         all[1].taken_at.0 += 1;
         let gone = |now| expired_backups(&all, &BTreeSet::new(), Retention { daily: 3, ..Retention::default() }, now);
@@ -233,14 +243,14 @@ mod tests {
 
     /// Applies retention after each backup, as in production, and checks that the number of backups stays bounded.
     #[test]
-    fn retention_settles() {
+    fn retention_bounds_the_number_of_backups() {
         let keep = Retention { hourly: 0, daily: 7, weekly: 4, monthly: 6 };
         let mut all: Vec<BackupEntry> = Vec::new();
         for number in 0..400 {
             let at = at(number as u64, 2);
             let base = candidate_bases(&all, &BTreeSet::new(), at).first().map(|base| base.guid);
             all.push(BackupEntry { taken_at: at, guid: guid(number), base, bytes: 1 });
-            let gone: Vec<Guid> =
+            let gone: Vec<StateGuid> =
                 expired_backups(&all, &BTreeSet::new(), keep, at).iter().map(|saved| saved.guid).collect();
             all.retain(|saved| !gone.contains(&saved.guid));
             assert!(all.iter().all(|saved| chain(&all, saved.guid).is_ok()));

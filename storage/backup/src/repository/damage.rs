@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use basalt_model::VolumeId;
-use basalt_storage::{Error, Guid};
+use basalt_storage::{Error, StateGuid};
 
 use super::Repository;
 use super::chain::chain;
@@ -18,7 +18,7 @@ fn marks_directory(series: VolumeId) -> String {
 /// Returns the series and the GUID of the backup that cannot be restored without `object`, the path of a file in the
 /// repository. A restore needs the backup's manifest, and the parts that hold its changes to the volume's content.
 /// Returns `None` for other objects, such as the checksums that later backups are compared with.
-pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
+pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, StateGuid)> {
     match object.split('/').collect::<Vec<_>>()[..] {
         [DATA_DIRECTORY, series, guid, part] if part.starts_with(CHANGES_PREFIX) => {
             Some((series.parse().ok()?, guid.parse().ok()?))
@@ -30,7 +30,7 @@ pub(super) fn backup_needing(object: &str) -> Option<(VolumeId, Guid)> {
 
 impl Repository {
     /// Returns those of a series' `backups` that were found damaged, or depend on a backup that is damaged or missing.
-    pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<Guid>, Error> {
+    pub async fn list_damaged(&self, series: VolumeId, backups: &[BackupEntry]) -> Result<BTreeSet<StateGuid>, Error> {
         let marked_guids = self.list_damage_marks(series).await?;
         // `chain` is the backup and all the backups that it is based on.
         let is_good = |guid| {
@@ -41,7 +41,7 @@ impl Repository {
 
     /// Marks a backup as damaged. A failure is only logged: the caller reports the damage, and the repository may be
     /// read-only.
-    pub(super) async fn mark_damaged(&self, series: VolumeId, guid: Guid) {
+    pub(super) async fn mark_damaged(&self, series: VolumeId, guid: StateGuid) {
         let name = format!("{}/{guid}", marks_directory(series));
         // `seal` encrypts the object, which is empty.
         let write_mark = async { self.store.put(&name, self.key.seal(&name, Vec::new()).await?).await };
@@ -55,7 +55,7 @@ impl Repository {
     pub(super) async fn remove_damage_marks(
         &self,
         series: VolumeId,
-        is_selected: impl Fn(Guid) -> bool,
+        is_selected: impl Fn(StateGuid) -> bool,
     ) -> Result<(), Error> {
         for guid in self.list_damage_marks(series).await? {
             if is_selected(guid) {
@@ -65,7 +65,7 @@ impl Repository {
         Ok(())
     }
 
-    async fn list_damage_marks(&self, series: VolumeId) -> Result<BTreeSet<Guid>, Error> {
+    async fn list_damage_marks(&self, series: VolumeId) -> Result<BTreeSet<StateGuid>, Error> {
         let names = self.store.list(&marks_directory(series)).await?;
         Ok(names.iter().filter_map(|name| name.parse().ok()).collect())
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use basalt_model::VolumeId;
 use basalt_storage::catalog::{Catalog, Entry, Layout, Segment};
-use basalt_storage::{Error, Guid};
+use basalt_storage::{Error, StateGuid};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use tokio::sync::Mutex;
@@ -39,7 +39,7 @@ struct ChangeStream {
 impl Repository {
     /// Lists the files of the backup whose snapshot has `guid`. This reads the backup and all the earlier backups that
     /// it is based on. Returns `None` if the backup contains a block device instead of files.
-    pub async fn list_files(&self, series: VolumeId, guid: Guid) -> Result<Option<SavedFiles>, Error> {
+    pub async fn list_files(&self, series: VolumeId, guid: StateGuid) -> Result<Option<SavedFiles>, Error> {
         let mut catalog = Catalog::default();
         let mut streams = Vec::new();
         for backup in chain::chain(&self.list_backups(series).await?, guid)? {

@@ -1,19 +1,19 @@
 //! Backups of an instance that include its storage volumes.
 //!
 //! A series is all backups of one volume. Each storage volume has its own series, whose id shows which root volume's
-//! series it belongs to. The backups that are made together form a group, and have the same [`Guid`]. The manifest of
+//! series it belongs to. The backups that are made together form a group, and have the same [`StateGuid`]. The manifest of
 //! the root volume is written last and removed first, so it alone decides whether the group exists. Without that
 //! manifest, the backup of a storage volume is an orphan, which is kept only while other backups are based on it.
 
 use std::collections::BTreeSet;
 
 use basalt_model::{Timestamp, VolumeId};
-use basalt_storage::{Error, Guid, Progress};
+use basalt_storage::{Error, Progress, StateGuid};
 use uuid::Uuid;
 
 use super::Repository;
 use super::manifest::{self, BackupEntry};
-use super::save::{Draft, Source};
+use super::save::{Source, UncommittedBackup};
 use crate::store::ERROR_SUBJECT;
 
 /// Returns the id of the series of a storage volume within the backups of an instance. Series ids have the form of
@@ -43,7 +43,7 @@ impl Repository {
         root: &Source,
         volumes: &[Source],
         progress: &Progress,
-    ) -> Result<Option<Draft>, Error> {
+    ) -> Result<Option<UncommittedBackup>, Error> {
         for volume in volumes {
             if let Some(draft) = self.save(volume, progress).await? {
                 self.complete(draft).await?;
@@ -54,7 +54,7 @@ impl Repository {
 
     /// Commits a group by writing the manifest of the root volume's `draft`. Fails and removes the draft if the backup
     /// of one of the storage `volumes` is missing. The size in the result is that of the whole group.
-    pub async fn complete_group(&self, draft: Draft, volumes: &[Source]) -> Result<BackupEntry, Error> {
+    pub async fn complete_group(&self, draft: UncommittedBackup, volumes: &[Source]) -> Result<BackupEntry, Error> {
         let mut volume_bytes = 0;
         for volume in volumes {
             let Some(backup) =
@@ -74,7 +74,7 @@ impl Repository {
 
     /// Marks a backup as damaged if the manifest of one of its `volumes` is missing. Reading the root volume's backup
     /// would not detect that.
-    pub async fn check_group(&self, root: VolumeId, guid: Guid, volumes: &[VolumeId]) -> Result<(), Error> {
+    pub async fn check_group(&self, root: VolumeId, guid: StateGuid, volumes: &[VolumeId]) -> Result<(), Error> {
         for series in volumes {
             if self.list_backups(*series).await?.iter().all(|backup| backup.guid != guid) {
                 self.mark_damaged(root, guid).await;
@@ -104,7 +104,7 @@ impl Repository {
         root: VolumeId,
         backups: &[BackupEntry],
         stored_series: &[VolumeId],
-    ) -> Result<BTreeSet<Guid>, Error> {
+    ) -> Result<BTreeSet<StateGuid>, Error> {
         let mut damaged_guids = self.list_damaged(root, backups).await?;
         for &series in stored_series {
             if belongs_to(series, root) {
@@ -119,7 +119,7 @@ impl Repository {
     pub async fn remove_orphans(
         &self,
         is_selected: impl Fn(VolumeId) -> bool,
-        is_finished: impl Fn(Guid) -> bool + Copy,
+        is_finished: impl Fn(StateGuid) -> bool + Copy,
     ) -> Result<(), Error> {
         let mut all_series: BTreeSet<VolumeId> = self.list_series().await?.into_iter().collect();
         let data_directories = self.store.list(manifest::DATA_DIRECTORY).await?;

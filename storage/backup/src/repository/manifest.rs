@@ -5,7 +5,7 @@
 use std::fmt::{self, Display};
 
 use basalt_model::{Timestamp, VolumeId};
-use basalt_storage::{Error, Guid};
+use basalt_storage::{Error, StateGuid};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -24,9 +24,9 @@ pub struct BackupEntry {
     #[serde(rename = "at")]
     pub taken_at: Timestamp,
     /// Identifies the volume's state.
-    pub guid: Guid,
+    pub guid: StateGuid,
     /// The backup that this one is incremental to; `None` for a full backup.
-    pub base: Option<Guid>,
+    pub base: Option<StateGuid>,
     /// Bytes that the backup occupies in the backup target.
     pub bytes: u64,
 }
@@ -76,7 +76,7 @@ pub(super) fn series_data_directory(series: VolumeId) -> String {
 }
 
 /// The directory with the data of a backup.
-pub(super) fn data_directory(series: VolumeId, guid: Guid) -> String {
+pub(super) fn data_directory(series: VolumeId, guid: StateGuid) -> String {
     format!("{}/{guid}", series_data_directory(series))
 }
 
@@ -143,8 +143,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_a_backup() {
-        let guid = |number| Guid(Uuid::from_u128(number));
+    fn names_round_trip_and_must_be_canonical() {
+        let guid = |number| StateGuid(Uuid::from_u128(number));
         for base in [None, Some(guid(2))] {
             let saved = BackupEntry { taken_at: Timestamp(1_700_000_000_000_000), guid: guid(1), base, bytes: 42 };
             assert_eq!(BackupEntry::parse(&saved.to_string()), Some(saved));
@@ -163,8 +163,8 @@ mod tests {
     }
 
     #[test]
-    fn later_formats_are_refused_by_name() {
-        let saved = BackupEntry { taken_at: Timestamp(1), guid: Guid(Uuid::nil()), base: None, bytes: 0 };
+    fn later_formats_are_refused_as_from_a_newer_release() {
+        let saved = BackupEntry { taken_at: Timestamp(1), guid: StateGuid(Uuid::nil()), base: None, bytes: 0 };
         let manifest = Manifest::new(saved, Value::Null);
         assert_eq!(Manifest::decode(&manifest.encode().unwrap()).unwrap(), manifest);
         let later = Manifest { format: FORMAT + 1, ..manifest };

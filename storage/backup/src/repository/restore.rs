@@ -6,7 +6,7 @@
 
 use basalt_model::VolumeId;
 use basalt_storage::delta::{self, ReceiverContent, State};
-use basalt_storage::{Attached, BuildStart, Error, Guid, NewVolume, Progress, Store, TreeView};
+use basalt_storage::{Attached, BuildStart, Error, NewVolume, Progress, StateGuid, Store, TreeView};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::io::InspectReader;
 
@@ -17,7 +17,7 @@ use crate::store::ERROR_SUBJECT;
 
 const BUFFER_SIZE: usize = 1 << 20;
 /// How error messages name the destination of a restore.
-const ERROR_CONTEXT: &str = "the storage pool";
+const DESTINATION_IN_ERRORS: &str = "the storage pool";
 
 impl Repository {
     /// Creates a new volume from a backup in a series (the backups of one volume). With `should_verify`, the result is
@@ -26,7 +26,7 @@ impl Repository {
     pub async fn restore(
         &self,
         series: VolumeId,
-        guid: Guid,
+        guid: StateGuid,
         store: &Store,
         new_volume: &NewVolume,
         should_verify: bool,
@@ -57,7 +57,7 @@ impl Repository {
                 let name = format!("{}/{CHANGES_PREFIX}", manifest::data_directory(series, backup.guid));
                 let apply_changes = async move {
                     let unpack_progress = Progress::new();
-                    delta::receive_changes(ERROR_CONTEXT, &attached, &mut reader, &unpack_progress).await?;
+                    delta::receive_changes(DESTINATION_IN_ERRORS, &attached, &mut reader, &unpack_progress).await?;
                     // Pass on the number of Btrfs subvolumes that were restored as plain directories.
                     progress.record_flattened_subvolumes(unpack_progress.flattened_subvolumes());
                     check_end_of_stream(&mut reader).await

@@ -9,7 +9,7 @@
 
 use basalt_model::{Timestamp, VolumeId};
 use basalt_storage::delta::{self, ReceiverContent, State};
-use basalt_storage::{Error, ErrorKind, Guid, Progress};
+use basalt_storage::{Error, ErrorKind, Progress, StateGuid};
 use serde_json::Value;
 
 use super::Repository;
@@ -33,7 +33,7 @@ pub struct Source {
     /// The series that the backup belongs to.
     pub series: VolumeId,
     /// Identifies the volume's state.
-    pub guid: Guid,
+    pub guid: StateGuid,
     /// When the volume was in this state.
     pub taken_at: Timestamp,
     /// The content, which must not change. All files are read unless their checksums are [cached](delta::cache_checksums).
@@ -44,7 +44,7 @@ pub struct Source {
 
 /// A backup whose data is stored, and whose manifest is not yet written.
 #[derive(Debug)]
-pub struct Draft {
+pub struct UncommittedBackup {
     series: VolumeId,
     manifest: Manifest,
 }
@@ -52,7 +52,7 @@ pub struct Draft {
 impl Repository {
     /// Stores the data of a new backup of `source`. Returns `None` if the series already has a backup of this state.
     /// `progress` counts the stored bytes before compression. A failed call removes what it has stored.
-    pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<Draft>, Error> {
+    pub async fn save(&self, source: &Source, progress: &Progress) -> Result<Option<UncommittedBackup>, Error> {
         // From now on, calls wait for the end of an outage of the store instead of failing.
         self.store.begin_transfer();
         // Remove the data that any earlier, interrupted backup of the series has left.
@@ -61,7 +61,7 @@ impl Repository {
         if backups.iter().any(|backup| backup.guid == source.guid) {
             return Ok(None);
         }
-        let uncommitted_backup = self.store_draft(source, &backups, progress).await;
+        let uncommitted_backup = self.store_backup_data(source, &backups, progress).await;
         if uncommitted_backup.is_err() {
             self.remove_incomplete(source.series, source.guid).await;
         }
@@ -69,13 +69,18 @@ impl Repository {
     }
 
     /// Removes the data of a backup unless it is complete. If that fails, the next run removes it.
-    pub async fn remove_incomplete(&self, series: VolumeId, guid: Guid) {
+    pub async fn remove_incomplete(&self, series: VolumeId, guid: StateGuid) {
         if let Err(error) = self.remove_unreferenced_data(series, |candidate_guid| candidate_guid == guid).await {
             tracing::warn!(%series, error = basalt_runtime::error_chain(&error), "cannot remove the data of a failed backup");
         }
     }
 
-    async fn store_draft(&self, source: &Source, backups: &[BackupEntry], progress: &Progress) -> Result<Draft, Error> {
+    async fn store_backup_data(
+        &self,
+        source: &Source,
+        backups: &[BackupEntry],
+        progress: &Progress,
+    ) -> Result<UncommittedBackup, Error> {
         let bases = candidate_bases(backups, &self.list_damaged(source.series, backups).await?, source.taken_at);
         let previous_backup = if bases.is_empty() { None } else { backups.last() };
         let (base, [changes, description, extent_map]) = match previous_backup {
@@ -95,12 +100,12 @@ impl Repository {
         manifest.changes = changes;
         manifest.description = description;
         manifest.extent_map = extent_map;
-        Ok(Draft { series: source.series, manifest })
+        Ok(UncommittedBackup { series: source.series, manifest })
     }
 
     /// Commits a backup atomically, by writing its manifest. The caller has checked that the backup is still wanted.
     /// Fails if parts of it were removed meanwhile.
-    pub async fn complete(&self, uncommitted_backup: Draft) -> Result<BackupEntry, Error> {
+    pub async fn complete(&self, uncommitted_backup: UncommittedBackup) -> Result<BackupEntry, Error> {
         let series = uncommitted_backup.series;
         let guid = uncommitted_backup.manifest.entry.guid;
         let result = self.commit(uncommitted_backup).await;
@@ -111,8 +116,8 @@ impl Repository {
         result
     }
 
-    async fn commit(&self, uncommitted_backup: Draft) -> Result<BackupEntry, Error> {
-        let Draft { series, manifest } = uncommitted_backup;
+    async fn commit(&self, uncommitted_backup: UncommittedBackup) -> Result<BackupEntry, Error> {
+        let UncommittedBackup { series, manifest } = uncommitted_backup;
         let backup = manifest.entry;
         let backups = self.list_backups(series).await?;
         let mut is_intact = backup.base.is_none_or(|base| chain(&backups, base).is_ok());
@@ -134,7 +139,7 @@ impl Repository {
     }
 
     /// Removes the data of an uncommitted backup that is not wanted any more.
-    pub async fn abandon(&self, uncommitted_backup: Draft) -> Result<(), Error> {
+    pub async fn abandon(&self, uncommitted_backup: UncommittedBackup) -> Result<(), Error> {
         self.store
             .clear(&manifest::data_directory(uncommitted_backup.series, uncommitted_backup.manifest.entry.guid))
             .await
@@ -146,7 +151,7 @@ impl Repository {
         let names = self.store.list(manifest::DATA_DIRECTORY).await?;
         let series: Vec<VolumeId> =
             names.iter().filter_map(|name| name.parse().ok()).filter(|id| is_finished(*id)).collect();
-        let is_old = move |guid: Guid| now.secs().saturating_sub(creation_time(guid)) > MAX_RUN_SECS;
+        let is_old = move |guid: StateGuid| now.secs().saturating_sub(creation_time(guid)) > MAX_RUN_SECS;
         for series in series {
             self.remove_unreferenced_data(series, is_old).await?;
         }
@@ -163,7 +168,7 @@ impl Repository {
         backups: &[BackupEntry],
         bases: &[&BackupEntry],
         progress: &Progress,
-    ) -> Result<(Option<Guid>, Parts), Error> {
+    ) -> Result<(Option<StateGuid>, Parts), Error> {
         for base in bases {
             let base_error = match self.read_usable_base(source.series, backups, base.guid).await {
                 Ok(base_manifest) => match self.store_differences(source, description, &base_manifest, progress).await?
@@ -190,7 +195,12 @@ impl Repository {
 
     /// Returns the manifest of a backup that can serve as a base. Fails if any part of its chain is missing, because a
     /// backup based on it could not be restored.
-    async fn read_usable_base(&self, series: VolumeId, backups: &[BackupEntry], guid: Guid) -> Result<Manifest, Error> {
+    async fn read_usable_base(
+        &self,
+        series: VolumeId,
+        backups: &[BackupEntry],
+        guid: StateGuid,
+    ) -> Result<Manifest, Error> {
         let mut last_manifest = None;
         for backup in chain(backups, guid)? {
             let manifest = self.read_manifest(series, &backup).await?;
@@ -326,13 +336,13 @@ impl Repository {
     pub(super) async fn remove_unreferenced_data(
         &self,
         series: VolumeId,
-        is_finished: impl Fn(Guid) -> bool,
+        is_finished: impl Fn(StateGuid) -> bool,
     ) -> Result<(), Error> {
         let names = self.store.list(&manifest::series_data_directory(series)).await?;
         let manifests = self.store.list(&manifest::manifests_directory(series)).await?;
-        let has_manifest = |guid: &Guid| manifests.iter().any(|name| name.contains(&guid.to_string()));
+        let has_manifest = |guid: &StateGuid| manifests.iter().any(|name| name.contains(&guid.to_string()));
         let stored_guids = names.iter().filter_map(|name| name.parse().ok());
-        let leftovers: Vec<Guid> = stored_guids.filter(|guid| is_finished(*guid) && !has_manifest(guid)).collect();
+        let leftovers: Vec<StateGuid> = stored_guids.filter(|guid| is_finished(*guid) && !has_manifest(guid)).collect();
         for guid in leftovers {
             self.remove_damage_marks(series, |marked_guid| marked_guid == guid).await?;
             self.store.clear(&manifest::data_directory(series, guid)).await?;
@@ -342,7 +352,7 @@ impl Repository {
 
     /// Removes the descriptions that the newest backup has made useless: later backups are based only on the backups in
     /// the newest backup's chain.
-    async fn remove_unused_descriptions(&self, series: VolumeId, newest_guid: Guid) -> Result<(), Error> {
+    async fn remove_unused_descriptions(&self, series: VolumeId, newest_guid: StateGuid) -> Result<(), Error> {
         let backups = self.list_backups(series).await?;
         let chain_of = |guid| chain(&backups, guid).unwrap_or_default();
         let current_chain = chain_of(newest_guid);
@@ -363,7 +373,7 @@ impl Repository {
         Ok(())
     }
 
-    async fn remove_streams(&self, series: VolumeId, guid: Guid, kinds: &[char]) -> Result<(), Error> {
+    async fn remove_streams(&self, series: VolumeId, guid: StateGuid, kinds: &[char]) -> Result<(), Error> {
         let directory = manifest::data_directory(series, guid);
         for name in self.store.list(&directory).await?.iter().filter(|name| name.starts_with(kinds)) {
             self.store.remove(&format!("{directory}/{name}")).await?;
@@ -373,11 +383,11 @@ impl Repository {
 }
 
 /// Returns the common prefix of the names of a stream's parts.
-fn stream_prefix(series: VolumeId, guid: Guid, kind: char) -> String {
+fn stream_prefix(series: VolumeId, guid: StateGuid, kind: char) -> String {
     format!("{}/{kind}", manifest::data_directory(series, guid))
 }
 
 /// Returns the Unix time at which a state's id was created: the ids of snapshots begin with a timestamp.
-fn creation_time(guid: Guid) -> u64 {
+fn creation_time(guid: StateGuid) -> u64 {
     guid.0.get_timestamp().map_or(0, |timestamp| timestamp.to_unix().0)
 }

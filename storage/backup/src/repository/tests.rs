@@ -25,8 +25,8 @@ fn key(digit: &str) -> Key {
     Key::parse(&digit.repeat(64)).unwrap()
 }
 
-fn guid(day: usize) -> Guid {
-    Guid(Uuid::from_u128(day as u128 + 1))
+fn guid(day: usize) -> StateGuid {
+    StateGuid(Uuid::from_u128(day as u128 + 1))
 }
 
 fn state(volume: &Path) -> State {
@@ -162,7 +162,7 @@ async fn each_state_comes_back() {
     // What others build on stays until they go.
     assert_eq!(repository.remove(SERIES, guid(0)).await.unwrap_err().kind(), ErrorKind::Busy);
     repository.prune(SERIES, Retention { daily: 2, ..Retention::default() }, Timestamp(MONDAY)).await.unwrap();
-    let left: Vec<Guid> = repository.list_backups(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
+    let left: Vec<StateGuid> = repository.list_backups(SERIES).await.unwrap().iter().map(|saved| saved.guid).collect();
     assert_eq!(left, [guid(0), guid(7), guid(8), guid(9)]);
     assert!(bed.restored(&repository, 9).await.unwrap() && bed.restored(&repository, 8).await.unwrap());
     for day in [9, 8, 7, 0, 0] {

@@ -12,9 +12,9 @@ use basalt_runtime::error_chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
-// `BASE_DELAY` is the sender's unit for delays, and is unrelated to the bases of backups. A `SeriesKey` is a volume id
+// `DELAY_UNIT` is the sender's unit for delays, and is unrelated to the bases of backups. A `SeriesKey` is a volume id
 // with the name of a backup target.
-use super::{BASE_DELAY, PendingBackup, Sender, SeriesKey};
+use super::{DELAY_UNIT, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 
 /// Interval at which all pools are checked for unneeded bases, even if nothing has changed. This catches a base that a
@@ -69,7 +69,7 @@ impl Sender {
         // Wait until the local view is up to date. After a restart it may lack some series, whose bases would then be
         // released by mistake.
         while self.cluster.linearizable().await.is_err() {
-            tokio::time::sleep(BASE_DELAY).await;
+            tokio::time::sleep(DELAY_UNIT).await;
         }
         let mut previous_bases = BTreeSet::new();
         let mut checked_pools = BTreeSet::new();
@@ -85,7 +85,7 @@ impl Sender {
                 .collect();
             // Computing `needed_bases` visits all series. Pause 100 times as long as that took, so that this loop runs
             // for at most 1 % of the time.
-            let pause = (100 * started_at.elapsed()).max(BASE_DELAY);
+            let pause = (100 * started_at.elapsed()).max(DELAY_UNIT);
             if !previous_bases.is_subset(&needed_bases) || last_full_check.elapsed() >= RECHECK_INTERVAL {
                 checked_pools = BTreeSet::new();
                 last_full_check = started_at;
@@ -102,7 +102,7 @@ impl Sender {
             tokio::time::sleep(pause).await;
             // Wait for a change of the view, but only for a limited time: a newly opened pool must be checked too, and
             // opening a pool may not change the view.
-            let _ = tokio::time::timeout(60 * BASE_DELAY, self.cluster.changed_since(view.version)).await;
+            let _ = tokio::time::timeout(60 * DELAY_UNIT, self.cluster.changed_since(view.version)).await;
         }
     }
 }

@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_is_that_of_other_tools() {
+    fn a_login_is_read_from_an_aws_credentials_file() {
         let login = Login::parse("[default]\naws_access_key_id = AKID\n# x\naws_secret_access_key=a/b=c\n").unwrap().0;
         assert_eq!((login.key(), login.secret(), login.token()), ("AKID", "a/b=c", None));
         let login = Login::parse("aws_access_key_id=a\naws_secret_access_key=b\naws_session_token=t").unwrap().0;

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_key_is_for_the_agent_only() {
+    async fn a_key_file_must_be_valid_and_unreadable_by_others() {
         let dir = tempfile::tempdir().unwrap();
         let name = BackupTargetName::new("nas").unwrap();
         let path = dir.path().join("nas.key");

@@ -8,7 +8,7 @@ use basalt_runtime::{Invocation, fs};
 use basalt_storage::{Error, make_directory};
 
 use super::{Export, path_text};
-use crate::link::LONG_DEADLINE;
+use crate::link::LONG_CALL_TIMEOUT;
 
 const MOUNT_STEP: &str = "mount file system";
 /// Mounts the loop device `$1` on `$4` with the options `$3`, if its backing file is still `$2`. Otherwise exits with
@@ -31,7 +31,7 @@ impl Export<'_> {
             "nodiscard,lazy_itable_init=1,lazy_journal_init=1",
             &path_text(&self.fuse_file()),
         ]);
-        self.backend.run_on_host("create file system", command.time_limit(LONG_DEADLINE)).await
+        self.backend.run_on_host("create file system", command.time_limit(LONG_CALL_TIMEOUT)).await
     }
 
     /// Grows the unmounted file system to the size of the image. A crash during the resize can damage the file system.
@@ -41,7 +41,7 @@ impl Export<'_> {
         match self
             .backend
             .runner()
-            .run(Invocation::new("e2fsck").args(["-f", "-p", &file]).time_limit(LONG_DEADLINE))
+            .run(Invocation::new("e2fsck").args(["-f", "-p", &file]).time_limit(LONG_CALL_TIMEOUT))
             .await
         {
             // Exit code 1 means that errors were corrected, such as files that were deleted while they were open.
@@ -50,7 +50,7 @@ impl Export<'_> {
             }
             Ok(_) | Err(_) => {}
         }
-        self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).time_limit(LONG_DEADLINE)).await
+        self.backend.run_on_host(step, Invocation::new("resize2fs").arg(file).time_limit(LONG_CALL_TIMEOUT)).await
     }
 
     pub(crate) async fn mount(&self, writable: bool) -> Result<(), Error> {
@@ -79,7 +79,7 @@ impl Export<'_> {
     async fn mount_device(&self, device: &str, options: &str) -> Result<(), Error> {
         let command =
             Invocation::new("mount").args(["-t", "ext4", "-o", options, device, &path_text(&self.volume_directory)]);
-        self.backend.run_on_host(MOUNT_STEP, command.time_limit(LONG_DEADLINE)).await
+        self.backend.run_on_host(MOUNT_STEP, command.time_limit(LONG_CALL_TIMEOUT)).await
     }
 
     /// Mounts the loop device that a container still uses, and returns whether there is one. With a second loop device,
@@ -95,7 +95,7 @@ impl Export<'_> {
             options,
             &path_text(&self.volume_directory),
         ];
-        match self.backend.runner().run(Invocation::new("sh").args(args).time_limit(LONG_DEADLINE)).await {
+        match self.backend.runner().run(Invocation::new("sh").args(args).time_limit(LONG_CALL_TIMEOUT)).await {
             Ok(_) => self.release_loop_devices().await.map(|()| true),
             Err(error) if error.exit_code() == Some(LOOP_GONE_EXIT_CODE) => Ok(false),
             Err(error) => Err(Error::exec(self.backend.error_context(), MOUNT_STEP, error)),
@@ -137,8 +137,9 @@ impl Export<'_> {
 
     pub(crate) async fn set_frozen(&self, is_frozen: bool) -> Result<(), Error> {
         let option = if is_frozen { "--freeze" } else { "--unfreeze" };
-        let command =
-            Invocation::new("fsfreeze").args([option, &path_text(&self.volume_directory)]).time_limit(LONG_DEADLINE);
+        let command = Invocation::new("fsfreeze")
+            .args([option, &path_text(&self.volume_directory)])
+            .time_limit(LONG_CALL_TIMEOUT);
         self.backend.run_on_host("freeze or thaw file system", command).await
     }
 
@@ -150,7 +151,7 @@ impl Export<'_> {
         self.backend
             .run_on_host(
                 "unmount file system",
-                command.arg(path_text(&self.volume_directory)).time_limit(LONG_DEADLINE),
+                command.arg(path_text(&self.volume_directory)).time_limit(LONG_CALL_TIMEOUT),
             )
             .await?;
         // Removing the mount point also detaches the mount in other mount namespaces, and makes later writes to this

@@ -25,7 +25,7 @@ async fn pools_of_others_are_refused_and_never_changed() {
     let mut stranger = bed.host(2);
     let id = id();
     let store = host.open().await;
-    stranger.member.cluster = Uuid::from_u128(2);
+    stranger.member.cluster_id = Uuid::from_u128(2);
     stranger.remove().await.unwrap();
     assert!(refusal(stranger).await.contains("belongs to pool shared of Basalt cluster"));
     assert!(refusal(bed.host(3).with(&[("source", "q")])).await.contains("ceph osd pool create q"));

@@ -15,12 +15,12 @@ use basalt_runtime::error_chain;
 use tokio::runtime::Handle;
 
 use super::copy_file;
-use crate::dir::Inner;
+use crate::dir::DirStoreInner;
 use crate::image::reserve;
 use crate::{Error, Point};
 
-// `Inner` is the shared state of an open `dir` pool.
-impl Inner {
+// `DirStoreInner` is the shared state of an open `dir` pool.
+impl DirStoreInner {
     /// Merges the layers of a volume as far as that is worthwhile. After a failure, the next call tries again.
     pub(in crate::dir) fn merge_layers(&self, id: VolumeId) {
         loop {
@@ -36,7 +36,7 @@ impl Inner {
 
     /// Merges layers only if the volume's chain has reached `MAX_LAYERS`. The guest may be paused during this call, and
     /// a merge would prolong the pause.
-    pub(super) fn shorten_chain(&self, id: VolumeId) -> Result<(), Error> {
+    pub(super) fn merge_if_chain_is_too_long(&self, id: VolumeId) -> Result<(), Error> {
         if self.read_chain(&self.volume_path(id))?.layers().len() >= MAX_LAYERS {
             self.merge_layers(id);
         }
@@ -89,7 +89,7 @@ impl Inner {
         let result =
             self.replace_merged_layers(id, old_layers, range.start, merged_layer, &merge_chain.path(&merged_layer));
         drop(temp);
-        self.remove_unused();
+        self.remove_dropped_temp_directories();
         result
     }
 

@@ -147,7 +147,7 @@ async fn ids_are_the_guests_own() {
     };
     let plain = publish(None).await;
     shift::shift(&from.join("rootfs"), 1_000_000, 65_536).await.unwrap();
-    let map = shift::finish_interrupted(&from.join("rootfs")).unwrap();
+    let map = shift::finish_interrupted_shift(&from.join("rootfs")).unwrap();
     assert_eq!(map.unwrap().first_host_id, 1_000_000);
     let shifted = publish(map).await;
     assert_eq!(shifted.fingerprint, plain.fingerprint, "the same bytes");

@@ -25,7 +25,7 @@ use crate::copy::next_data_extent;
 use crate::shift::Unshift;
 use crate::transfer::block::Writer;
 use crate::transfer::is_basic_xattr;
-use crate::transfer::pack::{Packer, describe};
+use crate::transfer::pack::{Packer, entry_record};
 use crate::transfer::record::{Meta, Record};
 use crate::{TreeView, disk};
 
@@ -50,13 +50,13 @@ pub(super) fn write_changes(
     let packer = Packer {
         out: &mut out,
         id_translation: ids,
-        first_links: HashMap::new(),
+        first_paths_by_inode: HashMap::new(),
         entry_count: 0,
         must_be_complete: !state.is_live,
     };
     let checksum_cache = match &receiver {
         ReceiverState::Described(_) => own_checksums.unwrap_or_else(|| ChecksumCache::open(view.volume_directory())),
-        ReceiverState::Nothing | ReceiverState::Tree(_) => ChecksumCache::NOTHING,
+        ReceiverState::Nothing | ReceiverState::Tree(_) => ChecksumCache::EMPTY,
     };
     let mut comparison = Comparison { packer, receiver, checksum_cache, unreported_bytes: 0, entry_counts: Vec::new() };
     Tree::open(view.volume_directory())?.walk(&mut |path, node, visit| {
@@ -131,10 +131,10 @@ impl Comparison<'_> {
         if is_known_unchanged {
             return self.write_keep_record(path, attributes);
         }
-        let mut new_record = describe(self.packer.id_translation, path, node)?;
+        let mut new_record = entry_record(self.packer.id_translation, path, node)?;
         let mut old_record = match (&mut self.receiver, &old_node) {
             (ReceiverState::Tree(base_tree), Some(old_node)) => {
-                Some(describe(base_tree.id_translation, path, old_node)?)
+                Some(entry_record(base_tree.id_translation, path, old_node)?)
             }
             (ReceiverState::Described(description), _) => description.find(path)?,
             (ReceiverState::Nothing | ReceiverState::Tree(_), _) => None,

@@ -55,7 +55,7 @@ impl ReceiverFile<'_> {
             ReceiverFile::Empty => Ok(is_zero(piece)),
             ReceiverFile::File(file, buffer) => {
                 let must_be_complete = false;
-                read(file, position, piece.len(), buffer, must_be_complete)?;
+                read_piece(file, position, piece.len(), buffer, must_be_complete)?;
                 Ok(buffer.as_slice() == piece)
             }
             ReceiverFile::Checksums(description, _) => {
@@ -75,7 +75,7 @@ fn next_piece(description: &mut Description, size: u64) -> io::Result<Option<u64
 }
 
 /// Reads a piece. Beyond the end of the file, pads with zeros, or fails if `must_be_complete` is set.
-pub(super) fn read(
+pub(super) fn read_piece(
     file: &File,
     position: u64,
     length: usize,
@@ -223,10 +223,10 @@ impl<'a> Differences<'a> {
             if receiver_checksums.take_checksum(piece_number)? == local_checksums.take_checksum(piece_number)? {
                 return Ok(true);
             }
-            read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
+            read_piece(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
             return Ok(false);
         }
-        read(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
+        read_piece(&self.file, start, length, &mut self.piece, self.must_be_complete)?;
         self.receiver.has_piece(start, &self.piece)
     }
 }

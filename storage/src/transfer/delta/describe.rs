@@ -13,7 +13,7 @@ use std::path::Path;
 use basalt_runtime::ignore_missing;
 
 use super::State;
-use super::content::{PIECE_BYTES, piece_checksum, read};
+use super::content::{PIECE_BYTES, piece_checksum, read_piece};
 use super::extent_map::ExtentMap;
 use super::kept::ChecksumCache;
 use super::known::{FileVersion, disk_attributes, is_stamp_or_disk};
@@ -23,7 +23,7 @@ use crate::shift::Unshift;
 use crate::sparse::{PAGE_BYTES, is_zero, split_at_zeros};
 use crate::transfer::CHECKSUMS_FILE;
 use crate::transfer::block::{Reader, Writer};
-use crate::transfer::pack::{Packer, describe as describe_entry};
+use crate::transfer::pack::{Packer, entry_record as describe_entry};
 use crate::transfer::record::{Record, Run};
 use crate::{TreeView, disk, filesystem};
 
@@ -74,7 +74,7 @@ pub(super) fn describe(
 ) -> io::Result<()> {
     let view = &state.view;
     let (checksum_cache, reliable_before) = match cache_update {
-        _ if full_stream.is_some() => (ChecksumCache::NOTHING, None),
+        _ if full_stream.is_some() => (ChecksumCache::EMPTY, None),
         Some((old_cache, reliable_before)) => (old_cache, Some(reliable_before)),
         None => (ChecksumCache::open(view.volume_directory()), None),
     };
@@ -83,7 +83,7 @@ pub(super) fn describe(
     let packer = Packer {
         out: &mut out,
         id_translation,
-        first_links: HashMap::new(),
+        first_paths_by_inode: HashMap::new(),
         entry_count: 0,
         // The files of a live state may change while they are read.
         must_be_complete: !state.is_live,
@@ -198,7 +198,7 @@ impl Describer<'_> {
                 // Stop early if nobody reads the description any more.
                 out.check_receiver()?;
                 let mut compute_checksum = || {
-                    read(file, start, length, &mut piece, must_be_complete)?;
+                    read_piece(file, start, length, &mut piece, must_be_complete)?;
                     if let Some(full_stream) = &mut self.full_stream {
                         // Leave out the zeros, in aligned blocks of 16 pages.
                         for (offset, bytes, _) in

@@ -14,7 +14,7 @@ use crate::btrfs_kernel::extents::SharedExtents;
 
 use super::State;
 use super::compare::data_size;
-use super::content::{PIECE_BYTES, ReceiverFile, read};
+use super::content::{PIECE_BYTES, ReceiverFile, read_piece};
 use super::kept::ChecksumCache;
 use super::known::{BaseTree, disk_attributes, is_stamp_or_disk};
 use crate::cancellation::Cancellation;
@@ -104,7 +104,7 @@ impl Estimate {
             seen_files: HashSet::new(),
             shared_extents: None,
             copied_at: None,
-            checksum_cache: ChecksumCache::NOTHING,
+            checksum_cache: ChecksumCache::EMPTY,
             sampling: PIECE_SAMPLING,
             is_live: new_state.is_live,
             cancellation: cancellation.clone(),
@@ -228,7 +228,7 @@ fn sample_content(
             let offset = sample_index * sample_bytes as u64;
             let length = sample_bytes.min(usize::try_from(size - offset).unwrap_or(sample_bytes));
             let must_be_complete = false;
-            read(file, offset, length, &mut sample, must_be_complete)?;
+            read_piece(file, offset, length, &mut sample, must_be_complete)?;
             if !receiver_file.has_piece(offset, &sample)? {
                 bytes = bytes.saturating_add(step * length as u64);
             }

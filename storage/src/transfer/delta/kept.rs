@@ -24,7 +24,7 @@ pub(super) struct ChecksumCache {
 }
 
 impl ChecksumCache {
-    pub(super) const NOTHING: ChecksumCache = ChecksumCache { description: None, is_current: false };
+    pub(super) const EMPTY: ChecksumCache = ChecksumCache { description: None, is_current: false };
 
     /// Uses a description that was made from exactly the content that is being read.
     pub(super) fn from_current_description(description: Reader) -> Self {

@@ -24,7 +24,7 @@ const MAX_PATH_BYTES: usize = crate::confined::MAX_PATH;
 /// Whether a top-level entry is excluded from the tree: a stamp file, which identifies one copy of a volume, or the
 /// disk, which is sent separately.
 pub(super) fn is_stamp_or_disk(path: &Path) -> bool {
-    STAMPS.iter().chain(&disk::IMAGE_FILES).any(|name| path == Path::new(name))
+    STAMPS.iter().chain(&disk::DISK_AND_ISO_FILES).any(|name| path == Path::new(name))
 }
 
 /// What the receiver has.
@@ -201,7 +201,7 @@ impl Description {
                 }
                 Record::Disk(size) => {
                     self.disk_size = Some(*size);
-                    return self.begin_sums();
+                    return self.begin_checksums();
                 }
                 Record::EndOfStream => {
                     self.has_ended = true;
@@ -220,7 +220,7 @@ impl Description {
             }
             // A file that is not empty.
             if let Record::File(_, 1..) = &record {
-                self.begin_sums()?;
+                self.begin_checksums()?;
             }
             self.next = Some((path, record));
             return Ok(());
@@ -229,7 +229,7 @@ impl Description {
     }
 
     /// Reads the version that precedes the checksums of a file or disk.
-    fn begin_sums(&mut self) -> io::Result<()> {
+    fn begin_checksums(&mut self) -> io::Result<()> {
         self.version = FileVersion::read(&mut self.input)?;
         self.has_checksums = true;
         Ok(())

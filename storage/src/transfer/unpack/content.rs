@@ -1,7 +1,7 @@
 //! Writes the data of files and disks from a volume stream. The data arrives as runs: byte ranges that are data, holes,
 //! or unchanged (`RunKind::Same`).
 //!
-//! `entry_context` converts an error from writing an entry, and `stream_context` an error from reading the stream.
+//! `map_entry_error` converts an error from writing an entry, and `map_stream_error` an error from reading the stream.
 
 use std::fs::File;
 use std::io;
@@ -30,15 +30,18 @@ impl Unpacker<'_> {
     /// Writes the runs of a file, and gives it its attributes.
     pub(super) fn write_file(&mut self, meta: &Meta, target: Target<'_>, input: &mut Reader) -> Result<(), Error> {
         let Target { file, size, is_new } = target;
-        self.entry_context(&meta.name, file.set_len(size))?;
+        self.map_entry_error(&meta.name, file.set_len(size))?;
         self.apply_runs(&meta.name, target, input)?;
-        self.entry_context(&meta.name, fs::fchown(file, Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid))))?;
+        self.map_entry_error(
+            &meta.name,
+            fs::fchown(file, Some(Uid::from_raw(meta.uid)), Some(Gid::from_raw(meta.gid))),
+        )?;
         let mode =
             self.set_xattrs(meta, &mut |name, value| Ok(fs::fsetxattr(file, name, value, XattrFlags::empty())?))?;
-        self.entry_context(&meta.name, fs::fchmod(file, Mode::from_raw_mode(mode)))?;
+        self.map_entry_error(&meta.name, fs::fchmod(file, Mode::from_raw_mode(mode)))?;
         let time = Timespec { tv_sec: meta.modified.0, tv_nsec: meta.modified.1.into() };
         let times = Timestamps { last_access: time, last_modification: time };
-        self.entry_context(&meta.name, fs::futimens(file, &times))?;
+        self.map_entry_error(&meta.name, fs::futimens(file, &times))?;
         // The stream carries the flags that `chattr` sets among the extended attributes. `check_protection` handles an
         // immutable or append-only flag that the pool cannot store: a move fails, and a copy continues without it.
         let flags = Properties::decode(&meta.xattrs).flags();
@@ -51,17 +54,17 @@ impl Unpacker<'_> {
     /// Writes the parts of the disk or ISO image that have changed.
     pub(super) fn write_disk(&self, size: u64, input: &mut Reader) -> Result<(), Error> {
         let Some((path, disk_size)) = self.disk.filter(|(_, disk_size)| size <= *disk_size) else {
-            return self.stream_context(Err(malformed_error("contains a disk for which there is no destination")));
+            return self.map_stream_error(Err(malformed_error("contains a disk for which there is no destination")));
         };
         let name = path.file_name().unwrap_or_default().as_bytes();
-        let file = self.entry_context(name, File::options().write(true).open(path))?;
+        let file = self.map_entry_error(name, File::options().write(true).open(path))?;
         self.apply_runs(name, Target { file: &file, size: disk_size, is_new: false }, input)
     }
 
     fn apply_runs(&self, name: &[u8], target: Target<'_>, input: &mut Reader) -> Result<(), Error> {
         let mut offset = 0;
         loop {
-            let run = self.stream_context(Run::read(input))?;
+            let run = self.map_stream_error(Run::read(input))?;
             if run == Run::END {
                 return Ok(());
             }
@@ -70,9 +73,9 @@ impl Unpacker<'_> {
                 self.progress.add(run.length);
                 continue;
             }
-            let end = self.stream_context(run.checked_end(offset..target.size))?;
+            let end = self.map_stream_error(run.checked_end(offset..target.size))?;
             if run_kind == RunKind::Hole {
-                self.entry_context(name, sparse::punch_hole(target.file, run.offset, run.length))?;
+                self.map_entry_error(name, sparse::punch_hole(target.file, run.offset, run.length))?;
             } else {
                 self.write_run(name, target, run, input)?;
             }
@@ -96,9 +99,9 @@ impl Unpacker<'_> {
             })
         });
         if let Some(error) = write_error {
-            return self.entry_context(name, Err(error));
+            return self.map_entry_error(name, Err(error));
         }
-        self.stream_context(read_result)
+        self.map_stream_error(read_result)
     }
 }
 

@@ -4,8 +4,8 @@
 //! Hard links stay shared only if the sender's tree links them too. So a hard-linked file is copied before a `Patch`
 //! record changes it, and also when a second `Keep` record names the same inode.
 //!
-//! The protection of an entry is its immutable or append-only flag. `entry_context` converts an error from changing an
-//! entry, and `stream_context` an error in the stream.
+//! The protection of an entry is its immutable or append-only flag. `map_entry_error` converts an error from changing an
+//! entry, and `map_stream_error` an error in the stream.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -37,19 +37,19 @@ impl Unpacker<'_> {
             return Ok(());
         }
         if attributes.kind != NodeKind::File {
-            return self.stream_context(Err(malformed_error("keeps one entry twice")));
+            return self.map_stream_error(Err(malformed_error("keeps one entry twice")));
         }
         let copy_result = self.replace_by_copy(name, &node);
-        self.entry_context(name, copy_result)?;
+        self.map_entry_error(name, copy_result)?;
         let copy = self.current_directory().node(OsStr::from_bytes(name));
-        self.entry_context(name, copy.and_then(|copy| copy_attributes(&node, &copy)))
+        self.map_entry_error(name, copy.and_then(|copy| copy_attributes(&node, &copy)))
     }
 
     /// Opens a file to change it.
     pub(super) fn open_for_patch(&mut self, name: &[u8]) -> Result<File, Error> {
         let node = self.open_old_entry(name)?;
         if node.attributes().kind != NodeKind::File {
-            return self.stream_context(Err(malformed_error("changes an entry that is not a file")));
+            return self.map_stream_error(Err(malformed_error("changes an entry that is not a file")));
         }
         let open_result = if node.attributes().link_count > 1 {
             self.replace_by_copy(name, &node)
@@ -57,18 +57,18 @@ impl Unpacker<'_> {
             let (read, write, append) = (false, true, false);
             node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(read, write, append)))
         };
-        self.entry_context(name, open_result)
+        self.map_entry_error(name, open_result)
     }
 
     fn open_old_entry(&mut self, name: &[u8]) -> Result<Node, Error> {
         // The files that hold the volume's stamp belong to this host, so a stream must not name them.
         self.check_not_stamp(name)?;
         if !self.take_unvisited(name) {
-            return self.stream_context(Err(malformed_error("keeps an entry that is not there")));
+            return self.map_stream_error(Err(malformed_error("keeps an entry that is not there")));
         }
-        let node = self.entry_context(name, self.current_directory().node(OsStr::from_bytes(name)))?;
+        let node = self.map_entry_error(name, self.current_directory().node(OsStr::from_bytes(name)))?;
         if node.attributes().kind == NodeKind::Dir {
-            self.stream_context(Err(malformed_error("keeps a whole directory")))
+            self.map_stream_error(Err(malformed_error("keeps a whole directory")))
         } else {
             Ok(node)
         }

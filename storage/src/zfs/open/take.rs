@@ -18,7 +18,7 @@ pub(crate) async fn take_over(
 ) -> Result<(), Error> {
     let setup = PoolSetup::start(host, name, config).await?;
     if let Some(vdev) = setup.storage.vdev() {
-        let old_name = zpool::name_on(vdev).map_err(|error| setup.io_error("read label", error))?;
+        let old_name = zpool::read_zpool_name(vdev).map_err(|error| setup.io_error("read label", error))?;
         let old_name = old_name.ok_or_else(|| Error::not_found(format!("a zpool on {}", vdev.display())))?;
         if old_name != setup.storage.zpool {
             setup.rename(vdev, &old_name).await?;

@@ -29,7 +29,7 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
         dataset_names: names,
         error_context: "pool fast".into(),
     };
-    let owner = Owner { member: "n1".into(), state_dir: path_text(directory), pool: "fast".into() };
+    let owner = OwnerStamps { member: "n1".into(), state_dir: path_text(directory), pool: "fast".into() };
     (PoolSetup { zfs, storage, owner, location_record: location }, runner)
 }
 
@@ -97,7 +97,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
     std::os::unix::fs::symlink("../sdb", at("by-id/ours")).unwrap();
     assert_eq!(imported().await, at("sdb"));
     setup.location_record.save().unwrap();
-    setup.storage.remember_disk(directory.path()).unwrap();
+    setup.storage.record_stable_disk_link(directory.path()).unwrap();
 
     std::fs::rename(at("sdb"), at("sdc")).unwrap();
     std::fs::remove_file(at("by-id/ours")).unwrap();
@@ -106,7 +106,7 @@ async fn a_disk_is_found_under_another_name_but_a_clone_is_not() {
     assert_eq!(imported().await, at("by-id/ours"));
     for other in ["tank", ZPOOL] {
         label(&at("sdb"), other);
-        setup.storage.remember_disk(directory.path()).unwrap();
+        setup.storage.record_stable_disk_link(directory.path()).unwrap();
         assert_eq!(imported().await, at("by-id/ours"), "a disk with {other} has its former name");
     }
     setup.location_record.forget().unwrap();

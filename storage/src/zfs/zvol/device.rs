@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_operation_is_that_of_zfs() {
+    fn the_ioctl_number_matches_blkzname() {
         assert_eq!(GET_NAME, 0x8100_127D);
         assert!(!is_ready("none/such").unwrap());
     }

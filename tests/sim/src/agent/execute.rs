@@ -54,7 +54,7 @@ pub(super) fn notify(world: &mut World, at: NodeId, target: &Desired, message: M
     let id = target.id;
     let epoch = target.epoch;
     let command = match message {
-        Message::Report { phase, made, reason } => {
+        Message::Report { phase, is_root_created: made, reason } => {
             let reason = reason.map(|problem| problem.text).unwrap_or_default();
             return report(world, at, target, target.run_request.request_number, Observed { phase, made, reason });
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_model::command::{InstanceCommand, SnapshotCommand};
 use basalt_model::instance::{CopyOf, Instance, Intent, MovePlan, Origin, Phase, StopMode};
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::{
     Command, InstanceId, InstanceName, MemberName, NodeId, SnapshotId, SnapshotName, Timestamp, testing,
 };
@@ -29,9 +29,11 @@ pub(super) fn create(world: &mut World, at: NodeId) {
     let config = config(world);
     let origin = origin(world, at);
     let target = if world.chance(15) {
-        Target::Member(MemberName::new(format!("node{}", world.rng.random_range(1..=4))).expect("a valid name"))
+        PlacementTarget::Member(
+            MemberName::new(format!("node{}", world.rng.random_range(1..=4))).expect("a valid name"),
+        )
     } else {
-        Target::Any
+        PlacementTarget::Any
     };
     let mut instance = testing::instance(name(world).as_str());
     instance.id = id;
@@ -94,7 +96,7 @@ pub(super) fn relocate(world: &mut World, at: NodeId) {
     let to = if world.chance(50) { world.pick(&members) } else { None };
     world.client.known.entry(instance.id).or_default().may_be_reverted = true;
     let plan = MovePlan {
-        placement_target: Target::Any,
+        placement_target: PlacementTarget::Any,
         project: instance.project,
         name: if world.chance(20) { name(world) } else { instance.name },
         spec: instance.spec,

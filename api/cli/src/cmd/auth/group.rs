@@ -37,11 +37,11 @@ pub(crate) enum Command {
     Delete { name: String },
     /// Add or remove a permission
     #[command(subcommand)]
-    Permission(Change),
+    Permission(PermissionChange),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Change {
+pub(crate) enum PermissionChange {
     /// Give a group a role on the server or on a project
     Add(Grant),
     /// Take a role from a group
@@ -82,11 +82,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Edit { name } => object::edit(context, path(&name), editable_fields).await,
         Command::Rename(rename) => rename.run(&client, path).await,
         Command::Delete { name } => object::delete(context, path(&name), &format!("group {name}")).await,
-        Command::Permission(Change::Add(Grant { group, permission })) => {
+        Command::Permission(PermissionChange::Add(Grant { group, permission })) => {
             let patch = GroupPut { permissions: vec![parse(context, &permission)?], ..GroupPut::default() };
             Ok(client.submit_and_wait(Method::PATCH, path(&group), Some(&patch)).await?)
         }
-        Command::Permission(Change::Remove(Grant { group, permission })) => {
+        Command::Permission(PermissionChange::Remove(Grant { group, permission })) => {
             let removed_permission = parse(context, &permission)?;
             let mut tagged_group = client.get_tagged::<GroupPut>(path(&group)).await?;
             ensure!(

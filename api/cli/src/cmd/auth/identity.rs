@@ -41,11 +41,11 @@ pub(crate) enum Command {
     Delete(IdentityArgs),
     /// Add an identity to a group, or remove it
     #[command(subcommand)]
-    Group(Change),
+    Group(GroupCommand),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Change {
+pub(crate) enum GroupCommand {
     /// Add an identity to a group
     Add {
         #[command(flatten)]
@@ -91,11 +91,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Disable(args) => patch(&args, IdentityPut { disabled: Some(true), ..IdentityPut::default() }).await,
         Command::Enable(args) => patch(&args, IdentityPut { disabled: Some(false), ..IdentityPut::default() }).await,
         Command::Delete(args) => object::delete(context, args.path()?, &format!("identity {}", args.identity)).await,
-        Command::Group(Change::Add { identity: args, group }) => {
+        Command::Group(GroupCommand::Add { identity: args, group }) => {
             // A `PATCH` adds these groups to those that the identity has.
             patch(&args, IdentityPut { groups: Some(vec![group]), ..IdentityPut::default() }).await
         }
-        Command::Group(Change::Remove { identity: args, group }) => {
+        Command::Group(GroupCommand::Remove { identity: args, group }) => {
             let tagged_identity = client.get_tagged::<Identity>(args.path()?).await?;
             ensure!(tagged_identity.value.groups.contains(&group), "{} is not in group {group}", args.identity);
             let groups = Some(tagged_identity.value.groups.into_iter().filter(|name| *name != group).collect());

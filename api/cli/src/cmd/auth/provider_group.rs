@@ -30,11 +30,11 @@ pub(crate) enum Command {
     Delete { name: String },
     /// Add or remove a group
     #[command(subcommand)]
-    Group(Change),
+    Group(GroupChange),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Change {
+pub(crate) enum GroupChange {
     /// Add a group to a mapping
     Add { name: String, group: String },
     /// Remove a group from a mapping
@@ -65,11 +65,11 @@ pub(super) async fn run(context: &Context, command: Command) -> Result<()> {
         Command::Delete { name } => {
             object::delete(context, path(&name), &format!("identity provider group {name}")).await
         }
-        Command::Group(Change::Add { name, group }) => {
+        Command::Group(GroupChange::Add { name, group }) => {
             let patch = ProviderGroup { groups: vec![group], ..ProviderGroup::default() };
             Ok(client.submit_and_wait(Method::PATCH, path(&name), Some(&patch)).await?)
         }
-        Command::Group(Change::Remove { name, group }) => {
+        Command::Group(GroupChange::Remove { name, group }) => {
             // Read the mapping with its ETag, so that `replace` fails if another client changes the mapping meanwhile.
             let mut tagged_mapping = client.get_tagged::<ProviderGroup>(path(&name)).await?;
             ensure!(tagged_mapping.value.groups.contains(&group), "{name} is not mapped to group {group}");

@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disks_without_effect_are_listed() {
+    fn unenforced_limits_and_duplicate_paths_are_listed() {
         let instance =
             |name: &str, kind: &str, devices| json!({"name": name, "type": kind, "expanded_devices": devices});
         let instances = json!([

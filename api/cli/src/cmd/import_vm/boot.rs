@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_partition_table_says_what_starts_a_disk() {
+    fn firmware_is_detected_from_the_partition_table() {
         let linux = [0xaf; 16];
         let uefi = Some(Firmware::Uefi);
         let bios = Some(Firmware::Bios);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wild_table_is_no_table() {
+    fn a_gpt_with_invalid_header_fields_yields_no_firmware() {
         for (at, bytes) in [(72, [0xff; 4]), (80, [0xff; 4]), (84, [0; 4]), (84, [0xff; 4])] {
             let mut disk = gpt(512, &[[0xaf; 16]], b"");
             disk[512 + at..512 + at + 4].copy_from_slice(&bytes);

@@ -16,7 +16,7 @@ const DISK_KEYS: ObjectKinds = &["device-disk"];
 const NIC_KEYS: ObjectKinds = &["device-nic"];
 const TPM_KEYS: ObjectKinds = &["device-tpm"];
 const READONLY_KEY: &str = "readonly";
-const UNSUPPORTED_WARNING: &str = "omitted: not supported by this server";
+const UNSUPPORTED_WARNING_PREFIX: &str = "omitted: not supported by this server";
 const BUS_KEY: &str = "io.bus";
 /// Enables the firmware's Compatibility Support Module, which boots guests that need a BIOS.
 const CSM_KEY: &str = "security.csm";
@@ -134,7 +134,7 @@ impl Plan {
         devices.insert("root".to_owned(), root.collect());
         match (vm.has_tpm, reference::find(&cluster.supported_keys, TPM_KEYS, "type")) {
             (true, Some(_)) => _ = devices.insert("tpm".to_owned(), [("type".to_owned(), "tpm".to_owned())].into()),
-            (true, None) => warnings.push(format!("{UNSUPPORTED_WARNING}: the TPM")),
+            (true, None) => warnings.push(format!("{UNSUPPORTED_WARNING_PREFIX}: the TPM")),
             (false, _) => {}
         }
         if !vm.omitted.is_empty() {
@@ -209,7 +209,7 @@ fn supported_keys(
 ) -> Map {
     keys.retain(|key, _| {
         let is_known = reference::find(key_tables, object_kinds, key).is_some();
-        warnings.extend((!is_known).then(|| format!("{UNSUPPORTED_WARNING}: {key}")));
+        warnings.extend((!is_known).then(|| format!("{UNSUPPORTED_WARNING_PREFIX}: {key}")));
         is_known
     });
     keys
@@ -231,7 +231,7 @@ fn set_nic_model(nic: &mut Map, fallback: Option<&str>, key_tables: &Configurati
     let bus = nic.remove(BUS_KEY).or_else(|| fallback.map(str::to_owned));
     match bus.filter(|bus| bus != "virtio") {
         Some(bus) if has_bus(key_tables, NIC_KEYS, &bus) => _ = nic.insert(BUS_KEY.to_owned(), bus),
-        Some(bus) => warnings.push(format!("{UNSUPPORTED_WARNING}: {BUS_KEY}={bus}")),
+        Some(bus) => warnings.push(format!("{UNSUPPORTED_WARNING_PREFIX}: {BUS_KEY}={bus}")),
         None => {}
     }
 }

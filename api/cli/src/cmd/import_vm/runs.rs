@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn near_parts_are_joined() {
+    fn nearby_extents_are_merged() {
         let mut extents = Extents::new(10 * GRANULARITY + 5);
         for range in [
             10..20,
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn many_parts_become_coarser_ones() {
+    fn too_many_extents_increase_the_granularity() {
         let count = 5 * MAX_EXTENTS as u64;
         let mut extents = Extents::new(3 * count * GRANULARITY);
         (0..count).for_each(|number| extents.add(3 * number * GRANULARITY..(3 * number + 1) * GRANULARITY));

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hardware_addresses_have_one_form() {
+    fn mac_addresses_are_normalized() {
         for text in ["BC:24:11:0A:0b:0C", "bc-24-11-0a-0b-0c", "BC24110A0B0C", " bc24.110a.0b0c "] {
             assert_eq!(parse_mac(text).as_deref(), Some("bc:24:11:0a:0b:0c"), "{text}");
         }

@@ -22,7 +22,8 @@ pub(super) async fn copy(context: &Context, args: Copy) -> Result<()> {
     let (to, name) = remote_copy::resolve_remote(context, args.name.as_deref().unwrap_or_default())?;
     let (instance, snapshot) =
         source.split_once('/').map_or((source, None), |(name, snapshot_name)| (name, Some(snapshot_name)));
-    let mut source_instance = from.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    let mut source_instance =
+        from.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?.value;
     let mut path = Path::of_collection("instances").segment(instance);
     if let Some(snapshot) = snapshot {
         let source_snapshot = from.snapshot(instance, snapshot).await?.value;
@@ -58,7 +59,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
     if source.contains('/') {
         bail!("a snapshot cannot be moved without its instance: copy it instead");
     }
-    let source_instance = from.instance(source).await.map_err(state::name_if_not_found(source))?.value;
+    let source_instance = from.instance(source).await.map_err(state::add_name_to_not_found_error(source))?.value;
     if source_instance.status_code != Status::Stopped.code() {
         bail!("{source} is running: stop it first, or data written before it is deleted would be lost");
     }
@@ -91,7 +92,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             };
             Box::pin(transfer.run(context)).await?;
         }
-        MoveDirection::Direct | MoveDirection::ToBasalt | MoveDirection::FromBasalt => {
+        MoveDirection::BothOrNeitherBasalt | MoveDirection::ToBasalt | MoveDirection::FromBasalt => {
             let original = Original { client: &from, path, instance: source_instance };
             Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
         }

@@ -62,7 +62,7 @@ impl Snapshots<'_> {
         self.clean_up_interrupted(name, &interim_name).await?;
         let Some(old_snapshot) = self.find(name).await? else { return take_snapshot(name).await };
         if let Err(error) = take_snapshot(&interim_name).await {
-            if !is_limit_used_by(&old_snapshot, &error) {
+            if !counts_against_reached_limit(&old_snapshot, &error) {
                 return Err(error);
             }
             // The server checks the limits last, so the request has passed all other checks, and should succeed once
@@ -111,7 +111,7 @@ fn temporary_name(name: &str) -> String {
 }
 
 /// Whether the error is the refusal by a project limit that `old_snapshot` counts against.
-fn is_limit_used_by(old_snapshot: &ExistingSnapshot, error: &anyhow::Error) -> bool {
+fn counts_against_reached_limit(old_snapshot: &ExistingSnapshot, error: &anyhow::Error) -> bool {
     let Some(Error::Api { cause: Some(ErrorCause::LimitReached { key }), .. }) = error.downcast_ref() else {
         return false;
     };

@@ -95,7 +95,7 @@ pub(super) async fn restore(
     with_volumes: bool,
     restore_root: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let current_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    let current_instance = client.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?.value;
     let name = name.strip_prefix(&format!("{instance}/")).unwrap_or(name);
     let volumes = match read_attached_volumes(client, &current_instance, name).await {
         // Without `--with-volumes`, the volumes are needed only for warnings.
@@ -173,7 +173,7 @@ async fn is_copied(client: &Client, instance: &Instance, taken_at: &str, users: 
 }
 
 pub(super) async fn delete(context: &Context, client: &Client, instance: &str, name: &str) -> Result<()> {
-    let current_instance = client.instance(instance).await.map_err(state::name_if_not_found(instance))?.value;
+    let current_instance = client.instance(instance).await.map_err(state::add_name_to_not_found_error(instance))?.value;
     for volume in read_attached_volumes(client, &current_instance, name).await? {
         let Some(name) = &volume.snapshot else { continue };
         let path = volume.path.segment("snapshots");

@@ -29,8 +29,8 @@ use crate::cmd::property::{Key, Pairs};
 use crate::context::Context;
 
 /// Types of volumes. Users create only custom volumes.
-const VOLUME_TYPES: [&str; 4] = [CUSTOM, "container", "virtual-machine", "image"];
-const CUSTOM: &str = "custom";
+const VOLUME_TYPES: [&str; 4] = [CUSTOM_VOLUME_TYPE, "container", "virtual-machine", "image"];
+const CUSTOM_VOLUME_TYPE: &str = "custom";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -154,7 +154,7 @@ impl FromStr for VolumeName {
     fn from_str(text: &str) -> Result<Self, String> {
         let (kind, name) = match text.split_once('/') {
             Some((kind, name)) if VOLUME_TYPES.contains(&kind) => (kind, name),
-            _ => (CUSTOM, text),
+            _ => (CUSTOM_VOLUME_TYPE, text),
         };
         let (volume, snapshot) = match name.split_once('/') {
             Some((volume, snapshot)) => (volume, Some(snapshot)),

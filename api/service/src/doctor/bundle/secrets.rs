@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_lose_what_they_quote() {
+    fn quoted_secrets_are_removed_from_messages() {
         let mut secrets = SecretScrubber::default();
         secrets.redact_config(&map(&[("raw.lxc", "lxc.a = pässword\nlxc.b = say \"hello\""), ("user.a", "pässword2")]));
         let text = r#"bad pässword2, "lxc.b = say \"hello\"" and pässword at https://u:p@example.org/a?t=1 today"#;

@@ -137,16 +137,16 @@ impl NewVolumes {
         }
         let id = volume.id;
         let epoch = volume.epoch;
-        self.apply_to_preview(&Command::Volume(VolumeCommand::Create {
+        self.apply_to_simulated_view(&Command::Volume(VolumeCommand::Create {
             volume: Box::new(volume.clone()),
             snapshots: snapshots.clone(),
         }))?;
-        self.apply_to_preview(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
+        self.apply_to_simulated_view(&Command::Volume(VolumeCommand::Report { id, epoch, report: Report::Ready }))?;
         self.volumes.push(NewVolume { record: volume, backup_entry: saved_volume.clone(), snapshots, file });
         Ok(())
     }
 
-    fn apply_to_preview(&mut self, command: &Command) -> Result<(), Error> {
+    fn apply_to_simulated_view(&mut self, command: &Command) -> Result<(), Error> {
         let mut state = ClusterState::clone(&self.simulated_call.view);
         state.apply(command)?;
         self.simulated_call.view = StateView::new(self.simulated_call.view.version, Arc::new(state));
@@ -173,7 +173,7 @@ impl NewVolumes {
     pub(crate) fn check_instance(&mut self, (instance, snapshots, _): &InstanceToRestore) -> Result<(), Error> {
         let instance = Box::new(instance.clone());
         let snapshots = snapshots.clone();
-        self.apply_to_preview(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
+        self.apply_to_simulated_view(&Command::Instance(InstanceCommand::Import { instance, snapshots }))
     }
 
     /// Starts the operation that restores everything. See [`Restore::start`].
@@ -283,7 +283,7 @@ fn redirect_devices<'a>(
 pub(crate) fn volume_restore_error(volume: &AttachedVolume, error: &Error, command_without_volumes: &str) -> Error {
     let AttachedVolume { pool, name, devices, .. } = volume;
     let device = devices.first().map(|device| format!(" of device {device}")).unwrap_or_default();
-    error.to_refusal(format!(
+    error.for_whole_request(format!(
         "storage volume {pool}/{name}{device}: {error} (`{command_without_volumes}` omits the volumes)"
     ))
 }
@@ -295,7 +295,8 @@ pub(crate) async fn delete_after_failure(call: &Call, volumes: &[VolumeId], mut 
         if let Err(why) = delete_and_wait(call, &[*id]).await
             && let Some(CustomVolume { pool, name, .. }) = call.latest_view().volumes.get(id)
         {
-            error = error.to_refusal(format!("{error}; cannot delete the new storage volume {pool}/{name}: {why}"));
+            error =
+                error.for_whole_request(format!("{error}; cannot delete the new storage volume {pool}/{name}: {why}"));
         }
     }
     error

@@ -73,7 +73,7 @@ impl ImportDestination<'_> {
             set_aside::disconnect_or_detach(self.view, self.project, &mut spec, name, device_config);
         }
         self.keep_security_settings(&mut spec, foreign_spec, &mut omissions);
-        let broken_devices = adapt::devices_with_deleted_targets(self.view, self.project, &spec);
+        let broken_devices = adapt::devices_with_missing_references(self.view, self.project, &spec);
         set_aside::disable_own_devices(self.view, self.project, &mut spec, broken_devices.keys());
         // The list of omitted profiles is empty, because `existing_profiles` has already described them.
         omissions.extend(adapt::describe_omissions(&[], &broken_devices));

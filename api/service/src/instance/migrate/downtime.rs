@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_changes_get_what_a_restart_leaves() {
+    fn the_final_transfer_gets_the_budget_minus_the_restart_time() {
         let known = |stop_ms, start_ms| Downtime { stop_ms, final_transfer_ms: Some(9000), start_ms };
         let restarted = known(Some(1500), Some(300));
         assert_eq!(final_transfer_budget(Some(2000), restarted).unwrap(), Some(200));

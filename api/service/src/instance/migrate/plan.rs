@@ -56,7 +56,7 @@ pub async fn post(call: Call, name: String, body: Rename) -> ObjectResult<wire::
 /// # Errors
 /// The member can no longer take the instance, or it is no longer the scheduler's choice and the caller may not choose
 /// members.
-pub(super) fn apply_planned_member(
+pub(super) fn set_planned_destination(
     call: &Call,
     id: InstanceId,
     command: &mut Command,

@@ -25,7 +25,7 @@ pub(crate) async fn post(call: Call, mut body: Post) -> Outcome {
         None => {
             let project = call.project()?;
             // The member or group in the request's `?target=`, if the project allows it.
-            let requested_placement = new_instance::allowed_target(&call, &project)?;
+            let requested_placement = new_instance::allowed_placement_target(&call, &project)?;
             Some(owner::choose(&call, &project, &requested_placement)?)
         }
     };

@@ -10,7 +10,7 @@ use basalt_types::zone as wire;
 use crate::call::Call;
 use crate::error::Error;
 use crate::filter::Filter;
-use crate::network::listen::clean_config;
+use crate::network::listen::validated_config_without_unset_keys;
 use crate::outcome::{self, ListResult, ObjectResult, Outcome};
 use crate::{etag, spec};
 
@@ -70,7 +70,7 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     let record = Record {
         name: name.clone(),
         description: body.description,
-        config: clean_config(body.config)?,
+        config: validated_config_without_unset_keys(body.config)?,
         entries: parse_entries(body.entries)?,
         generation: Generation(1),
     };
@@ -78,14 +78,14 @@ pub async fn create(call: Call, zone: String, body: wire::Record) -> Outcome {
     call.publish_event("network-zone-record-created", path(&zone, &name), Some(&zone.project));
     let location = path(&zone, &name) + &zone.project.query_suffix();
     // Wait for the members that serve DNS zones. The response warns of the members that have not applied the change.
-    call.await_zone_changes(commit.version).await.add_warning(outcome::created(&location))
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::created(&location))
 }
 
 pub async fn put(call: Call, zone: String, name: String, body: wire::RecordPut) -> Outcome {
     let (zone, current_record) = find(&call, &zone, &name)?;
     let record = Record {
         description: body.description.unwrap_or_default(),
-        config: clean_config(body.config.unwrap_or_default())?,
+        config: validated_config_without_unset_keys(body.config.unwrap_or_default())?,
         entries: parse_entries(body.entries.unwrap_or_default())?,
         ..current_record.clone()
     };
@@ -96,7 +96,10 @@ pub async fn patch(call: Call, zone: String, name: String, body: wire::RecordPut
     let (zone, current_record) = find(&call, &zone, &name)?;
     let mut record = current_record.clone();
     record.description = body.description.unwrap_or(record.description);
-    record.config = clean_config(spec::config_after_patch(&current_record.config, body.config.unwrap_or_default()))?;
+    record.config = validated_config_without_unset_keys(spec::config_after_patch(
+        &current_record.config,
+        body.config.unwrap_or_default(),
+    ))?;
     if let Some(entries) = body.entries {
         record.entries = parse_entries(entries)?;
     }
@@ -108,7 +111,7 @@ async fn update(call: &Call, zone: &Zone, current_record: &Record, record: Recor
     let expect = Expect::Present(call.expected_generation(current_record.generation));
     let commit = propose_put(call, zone, record, expect).await?;
     call.publish_event("network-zone-record-updated", path(zone, &current_record.name), Some(&zone.project));
-    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::done())
 }
 
 /// `expect` says whether the record must be new or must exist, and with which generation.
@@ -123,5 +126,5 @@ pub async fn delete(call: Call, zone: String, name: String) -> Outcome {
     let removal = ZoneCommand::RemoveRecord { zone: zone.name.clone(), name };
     let commit = call.propose(Command::Zone(removal)).await?;
     call.publish_event("network-zone-record-deleted", event_source, Some(&zone.project));
-    call.await_zone_changes(commit.version).await.add_warning(outcome::done())
+    call.await_zone_changes(commit.version).await.add_warning_to(outcome::done())
 }

@@ -37,7 +37,7 @@ pub(crate) struct ReceiveRequest {
 }
 
 /// A volume that waits for its content.
-pub(crate) struct Record {
+pub(crate) struct PendingVolume {
     volume: CustomVolume,
     /// Job number, if this is a refresh.
     job_number: Option<u64>,
@@ -143,7 +143,7 @@ impl ReceiveRequest {
 
 #[async_trait]
 impl receive::ReceiveRequest for ReceiveRequest {
-    type Record = Record;
+    type Record = PendingVolume;
 
     fn payload_kind(&self) -> PayloadKind {
         payload::kind_for_custom_volume(self.content)
@@ -170,7 +170,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         &self,
         call: &Call,
         incoming: &mut dyn IncomingCopy,
-    ) -> Result<PendingRecords<Record>, Error> {
+    ) -> Result<PendingRecords<PendingVolume>, Error> {
         // Clients move a volume by copying it and then deleting the original, so any copy may be part of a move. The
         // transfer of a move fails, instead of dropping a file attribute that the pool cannot store.
         incoming.mark_as_move();
@@ -202,7 +202,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
         };
         Ok(PendingRecords {
             volume: volume.id,
-            record: Record { volume, job_number: job },
+            record: PendingVolume { volume, job_number: job },
             snapshots: snapshot_ids,
             warnings,
         })
@@ -210,11 +210,11 @@ impl receive::ReceiveRequest for ReceiveRequest {
 
     async fn await_content(
         call: &Call,
-        record: Record,
+        record: PendingVolume,
         content_transfer: Delivery<'_>,
         handle: &OperationHandle,
     ) -> Result<(), Error> {
-        let Record { volume, job_number: job } = record;
+        let PendingVolume { volume, job_number: job } = record;
         let event = match job {
             Some(job) => {
                 wait::job::received(&call.tasks, volume.id, job, content_transfer).await?;

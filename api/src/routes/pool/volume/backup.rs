@@ -12,33 +12,34 @@ use crate::volume_path::VolumePath;
 
 /// Returns the routes. Each names the callers that may use it, and the right that they need.
 ///
-/// `Access::Projects` admits all trusted clients, including those that are restricted to some projects.
+/// `Access::Trusted` admits all trusted clients, including those that are restricted to some projects.
 /// `VOLUME_EDITORS` is the access rule of requests that change volumes: a restricted client may change the volumes of
-/// its own projects. `Need::Protect` is the right to manage snapshots and backups, and `Need::Guest` is the right to
+/// its own projects. `Need::SnapshotsAndBackups` is the right to manage snapshots and backups, and `Need::GuestData` is the right to
 /// access the data of guests.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/backups";
     const ITEM_PATH: &str = "/{kind}/{volume}/backups/{backup}";
     vec![
-        Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Backups of a volume.").lists::<wire::Backup>(),
+        Route::get(COLLECTION_PATH, Access::Trusted, Need::View, list, "Backups of a volume.").lists::<wire::Backup>(),
         Route::post(
             COLLECTION_PATH,
             VOLUME_EDITORS,
-            Need::Protect,
+            Need::SnapshotsAndBackups,
             create,
             "Creates a backup of a volume for download.",
         )
         .takes_json::<wire::Post>()
         .starts_operation(),
-        Route::get(ITEM_PATH, Access::Projects, Need::View, get, "A backup of a volume.").returns::<wire::Backup>(),
-        Route::post(ITEM_PATH, VOLUME_EDITORS, Need::Protect, rename, "Renames a backup.")
+        Route::get(ITEM_PATH, Access::Trusted, Need::View, get, "A backup of a volume.").returns::<wire::Backup>(),
+        Route::post(ITEM_PATH, VOLUME_EDITORS, Need::SnapshotsAndBackups, rename, "Renames a backup.")
             .takes_json::<wire::Rename>()
             .starts_operation(),
-        Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::Protect, delete, "Deletes a backup.").starts_operation(),
+        Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::SnapshotsAndBackups, delete, "Deletes a backup.")
+            .starts_operation(),
         Route::get(
             "/{kind}/{volume}/backups/{backup}/export",
             VOLUME_EDITORS,
-            Need::Guest,
+            Need::GuestData,
             export,
             "The file of a backup.",
         )

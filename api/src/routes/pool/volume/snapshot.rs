@@ -3,7 +3,7 @@
 
 use basalt_model::Timestamp;
 use basalt_service::filter::Filter;
-use basalt_service::volume::snapshot::{create, delete, get, patch, put, rename, root_to_wire, to_wire};
+use basalt_service::volume::snapshot::{create, delete, get, patch, put, rename, root_snapshot_to_wire, to_wire};
 use basalt_service::volume::{Kind, VolumeParams, find};
 use basalt_types::volume as wire;
 
@@ -15,25 +15,37 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/snapshots";
     const ITEM_PATH: &str = "/{kind}/{volume}/snapshots/{snapshot}";
-    // `Need::Protect` is the right to create and restore snapshots and backups. `Access::Projects` admits callers that
+    // `Need::SnapshotsAndBackups` is the right to create and restore snapshots and backups. `Access::Trusted` admits callers that
     // have the route's right in the request's project. `VOLUME_EDITORS` lets a restricted client change the volumes of
     // its own projects.
     vec![
-        Route::get(COLLECTION_PATH, Access::Projects, Need::View, list, "Snapshots of a volume.")
+        Route::get(COLLECTION_PATH, Access::Trusted, Need::View, list, "Snapshots of a volume.")
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Snapshot>(),
-        Route::post(COLLECTION_PATH, VOLUME_EDITORS, Need::Protect, create, "Takes a snapshot of a volume.")
-            .takes_json::<wire::SnapshotPost>()
-            .starts_operation(),
-        Route::get(ITEM_PATH, Access::Projects, Need::View, get, "A snapshot of a volume.")
+        Route::post(
+            COLLECTION_PATH,
+            VOLUME_EDITORS,
+            Need::SnapshotsAndBackups,
+            create,
+            "Takes a snapshot of a volume.",
+        )
+        .takes_json::<wire::SnapshotPost>()
+        .starts_operation(),
+        Route::get(ITEM_PATH, Access::Trusted, Need::View, get, "A snapshot of a volume.")
             .returns_editable::<wire::Snapshot>(),
-        Route::put(ITEM_PATH, VOLUME_EDITORS, Need::Protect, put, "Sets the description and the expiry of a snapshot.")
-            .takes_json::<wire::SnapshotPut>()
-            .edits_object(),
+        Route::put(
+            ITEM_PATH,
+            VOLUME_EDITORS,
+            Need::SnapshotsAndBackups,
+            put,
+            "Sets the description and the expiry of a snapshot.",
+        )
+        .takes_json::<wire::SnapshotPut>()
+        .edits_object(),
         Route::patch(
             ITEM_PATH,
             VOLUME_EDITORS,
-            Need::Protect,
+            Need::SnapshotsAndBackups,
             patch,
             "Changes the description or the expiry of a snapshot.",
         )
@@ -42,13 +54,14 @@ pub(super) fn routes() -> Vec<Route> {
         Route::post(
             ITEM_PATH,
             VOLUME_EDITORS,
-            Need::Protect,
+            Need::SnapshotsAndBackups,
             rename,
             "Renames a snapshot, or sends it to another server.",
         )
         .takes_json::<wire::SnapshotChange>()
         .starts_operation(),
-        Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::Protect, delete, "Deletes a snapshot.").starts_operation(),
+        Route::delete(ITEM_PATH, VOLUME_EDITORS, Need::SnapshotsAndBackups, delete, "Deletes a snapshot.")
+            .starts_operation(),
     ]
 }
 
@@ -72,7 +85,7 @@ async fn list(call: HttpCall, volume_path: VolumeParams) -> Reply {
             let instance = find::instance_of_root(&call, &volume_path, kind)?;
             let ready_snapshots = call.view.snapshots_of_instance(instance.id).filter(|snapshot| snapshot.is_ready());
             ready_snapshots
-                .map(|snapshot| list_entry(&volume_path.volume, root_to_wire(snapshot), snapshot.expires_at))
+                .map(|snapshot| list_entry(&volume_path.volume, root_snapshot_to_wire(snapshot), snapshot.expires_at))
                 .collect()
         }
         Kind::Image => Vec::new(),

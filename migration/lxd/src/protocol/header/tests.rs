@@ -95,9 +95,9 @@ async fn a_verdict_may_come_in_place_of_a_header() {
     near.send(Message::End).await.unwrap();
     assert_eq!(receive(&mut far).await.unwrap(), header(CONTAINER));
     assert_eq!(receive(&mut far).await.unwrap_err().to_string(), "why");
-    assert_eq!(receive_verdict(&mut far).await.unwrap(), Some(Verdict { success: true, why: None }));
-    assert_eq!(receive_verdict(&mut far).await.unwrap(), Some(Verdict::failed("why")));
-    assert!(receive_verdict(&mut far).await.is_err());
+    assert_eq!(receive_copy_result(&mut far).await.unwrap(), Some(CopyResult { success: true, why: None }));
+    assert_eq!(receive_copy_result(&mut far).await.unwrap(), Some(CopyResult::failed("why")));
+    assert!(receive_copy_result(&mut far).await.is_err());
     drop(near);
-    assert_eq!(receive_verdict(&mut far).await.unwrap(), None);
+    assert_eq!(receive_copy_result(&mut far).await.unwrap(), None);
 }

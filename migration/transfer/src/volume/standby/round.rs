@@ -15,14 +15,14 @@ pub struct RoundRequest {
     pub instance: InstanceId,
     pub epoch: Epoch,
     /// The snapshots to take, sorted by volume id. The owner locks the volumes in this order.
-    pub states: Vec<RoundState>,
+    pub states: Vec<RoundSnapshot>,
 }
 
 /// The requested snapshot of one volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RoundState {
+pub struct RoundSnapshot {
     pub volume: VolumeId,
-    /// The id for the new snapshot, from [`RoundState::new_snapshot_id`].
+    /// The id for the new snapshot, from [`RoundSnapshot::new_snapshot_id`].
     #[serde(rename = "state")]
     pub new_snapshot: SnapshotId,
     /// The snapshots that the standby copy has. The owner may remove all other snapshots of earlier rounds.
@@ -30,7 +30,7 @@ pub struct RoundState {
     pub standby_snapshots: Vec<SnapshotId>,
 }
 
-impl RoundState {
+impl RoundSnapshot {
     /// Returns a random id whose UUID version (`Custom`) marks the snapshot as part of a round. If a transfer asks for
     /// such a snapshot and it is missing, the owner does not take it then, because it would be from a later point in
     /// time than the other snapshots of the round.

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_both_ways() {
+    fn ids_are_converted_in_both_directions() {
         let ids =
             IdMapping::parse("         0    1000000      1000\n      1000 1000 1\n      1001    1001001      64535\n")
                 .unwrap();

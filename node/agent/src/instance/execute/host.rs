@@ -256,7 +256,7 @@ async fn wait_for_disk_sizes(agent: &Agent, view: &StateView, instance: &Instanc
 /// Ensures that an instance's networks exist and are configured for it.
 async fn prepare_networks(ctx: &Context, view: &StateView, instance: &Instance) -> Result<(), StepError> {
     if ctx.manages_host_network {
-        ctx.networks.unknown_guests.require_none(ctx).await?;
+        ctx.networks.unknown_guests.require_none_running(ctx).await?;
         ctx.networks.prepare_for_instance(ctx, view, instance).await?;
     }
     // The overlay is this host's switch for logical networks, if it has one.
@@ -393,7 +393,7 @@ async fn grow_vm_disk(ctx: &Context, view: &StateView, instance: &Instance) -> R
 /// Applies the firewall rules and limits of the instance's interfaces. Uses the latest view, because MAC addresses may
 /// just have been generated.
 async fn apply_nic_rules(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
-    ctx.networks.unknown_guests.require_none(ctx).await?;
+    ctx.networks.unknown_guests.require_none_running(ctx).await?;
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(()) };
     ctx.networks.confine_instance(ctx, &view, instance).await?;
@@ -403,7 +403,7 @@ async fn apply_nic_rules(ctx: &Context, id: InstanceId) -> Result<(), StepError>
 
 /// Applies the instance's NAT proxies to the host's firewall.
 async fn apply_nat_proxies(ctx: &Context, id: InstanceId) -> Result<(), StepError> {
-    ctx.networks.unknown_guests.require_none(ctx).await?;
+    ctx.networks.unknown_guests.require_none_running(ctx).await?;
     let view = ctx.cluster.view();
     let Some(instance) = view.instances.get(&id) else { return Ok(()) };
     ctx.networks.nat_proxies.apply_for_instance(&view, instance).await

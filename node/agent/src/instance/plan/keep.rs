@@ -28,14 +28,14 @@ pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<S
             let failure = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
             let is_reported = last_report.has_cause(Cause::Crashed) || last_report.has_cause(Cause::Unresponsive);
             if failure.is_some() != is_reported {
-                steps.push(Message::Report { phase: Phase::Running, made: true, reason: failure }.into());
+                steps.push(Message::Report { phase: Phase::Running, is_root_created: true, reason: failure }.into());
             }
         }
         (Phase::Frozen, State::Frozen) => {}
         (Phase::Stopped | Phase::Failed | Phase::Frozen, State::Running) => steps.push(report(Phase::Running)),
         (Phase::Stopped | Phase::Failed | Phase::Running, State::Frozen) => {
             let reason = actual.guest.as_ref().and_then(|guest| guest.failure.clone());
-            steps.push(Message::Report { phase: Phase::Frozen, made: true, reason }.into());
+            steps.push(Message::Report { phase: Phase::Frozen, is_root_created: true, reason }.into());
         }
     }
     // The combined generation changes with the instance's own spec and with its profiles.
@@ -54,7 +54,7 @@ pub(super) fn plan_settled_instance(desired: &Desired, actual: &Actual) -> Vec<S
 
 /// Whether a guest that is reported as stopped has to start because the host has booted.
 fn starts_after_boot(desired: &Desired, last_report: &Report, actual: &Actual) -> bool {
-    let should_start = match last_report.starts_by_itself() {
+    let should_start = match last_report.awaits_automatic_start() {
         // An earlier autostart failed for a missing dependency, which may be available now.
         true => desired.autostart.unwrap_or(desired.run_request.intent == Intent::Running),
         false => desired.may_start_at_boot && desired.autostart == Some(true),
@@ -80,7 +80,7 @@ fn plan_after_exit(desired: &Desired, actual: &Actual) -> Vec<Step> {
         (false, Some(problem)) if !desired.is_ephemeral => {
             // A guest that is reported as stopped starts after the host's next boot: see `starts_after_boot`.
             let phase = if desired.autostart == Some(true) { Phase::Stopped } else { Phase::Failed };
-            vec![Message::Report { phase, made: true, reason: Some(problem) }.into()]
+            vec![Message::Report { phase, is_root_created: true, reason: Some(problem) }.into()]
         }
         (false, _) => steps_after_stop(desired),
     }

@@ -73,7 +73,7 @@ fn a_crash_is_reported_until_the_guest_has_rebooted() {
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let crashed = host(Some(GuestStatus { failure: why.clone(), ..guest(State::Running, 1) }));
     let report_step =
-        |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, made: true, reason }.into()] };
+        |reason| -> Vec<Step> { vec![Message::Report { phase: Phase::Running, is_root_created: true, reason }.into()] };
     assert_eq!(plan(&desired, &crashed), report_step(why.clone()));
     desired.last_report.as_mut().unwrap().reason = why.map(Into::into);
     assert_eq!(plan(&desired, &crashed), Vec::<Step>::new());
@@ -189,7 +189,7 @@ fn an_unresponsive_engine_is_reported_until_it_responds() {
     let reason = Some(Problem::new(Cause::Unresponsive, "no answer"));
     let mut desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let hangs = host(Some(GuestStatus { failure: reason.clone(), ..guest(State::Running, 1) }));
-    let report = |reason| [Step::from(Message::Report { phase: Phase::Running, made: true, reason })];
+    let report = |reason| [Step::from(Message::Report { phase: Phase::Running, is_root_created: true, reason })];
     assert_eq!(plan(&desired, &hangs), report(reason.clone()));
     desired.last_report.as_mut().unwrap().reason = reason.map(Into::into);
     assert_eq!(plan(&desired, &hangs), []);
@@ -451,7 +451,10 @@ fn a_failure_of_the_engine_is_reported() {
     let failed = host(Some(GuestStatus { failure: Some(Problem::other("it was killed")), ..guest(State::Stopped, 1) }));
     let desired = reported(wanted(Intent::Running, 1, 1), Phase::Running, 1);
     let reason = Some(Problem::other("it was killed"));
-    assert_eq!(plan(&desired, &failed), [Message::Report { phase: Phase::Failed, made: true, reason }.into()]);
+    assert_eq!(
+        plan(&desired, &failed),
+        [Message::Report { phase: Phase::Failed, is_root_created: true, reason }.into()]
+    );
     // Once reported, a failure changes nothing more; an instance with autorestart starts again.
     assert_eq!(plan(&reported(wanted(Intent::Running, 1, 1), Phase::Failed, 1), &failed), []);
     let again = Desired { may_autorestart: true, ..desired.clone() };

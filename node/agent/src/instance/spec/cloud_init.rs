@@ -18,7 +18,7 @@ use basalt_step::StepError;
 use uuid::Uuid;
 
 use crate::Context;
-use crate::guest::metadata::NodeMetadata;
+use crate::guest::metadata::VolumeMetadataFiles;
 use crate::volatile::VolatileChanges;
 
 const INSTANCE_ID_KEY: &str = keys::VOLATILE_CLOUD_INIT_INSTANCE_ID.name();
@@ -103,9 +103,12 @@ pub(super) async fn create_cd_disks(
     let image = iso::build_image(ISO_LABEL, &files);
     let directory = state_directory.parent().unwrap_or(state_directory).to_owned();
     let source = directory.join(ISO_FILE);
-    // `NodeMetadata` reads and writes side files, which are small files in the volume's directory, beside its root.
-    let volume =
-        NodeMetadata { cluster: ctx.cluster.clone(), pools: ctx.pools.clone(), opened_directory: Some(directory) };
+    // `VolumeMetadataFiles` reads and writes side files, which are small files in the volume's directory, beside its root.
+    let volume = VolumeMetadataFiles {
+        cluster: ctx.cluster.clone(),
+        pools: ctx.pools.clone(),
+        opened_directory: Some(directory),
+    };
     let existing_image = volume.read_side_file(instance.id, ISO_FILE).await.ok().flatten();
     if !existing_image.is_some_and(|existing_image| keeps_cd || existing_image == image) {
         volume.write_side_file(instance.id, ISO_FILE, image).await.map_err(|error| error.to_string())?;

@@ -50,7 +50,7 @@ async fn shift_volume(
     match read_current_shift(root).await? {
         Some(current_shift) if current_shift == ids => return Ok(()),
         Some(current_shift) if !root.supports_idmap_mounts => {
-            check_no_other_user(view, instance, volume, current_shift)?
+            check_no_other_guest_needs_shift(view, instance, volume, current_shift)?
         }
         // If the file system has gained id-mapped mounts, the host has rebooted, so no guest needs the old owners. An
         // interrupted shift must be finished.
@@ -70,7 +70,7 @@ async fn read_current_shift(root: &Root) -> Result<Option<Option<IdMap>>, StepEr
 }
 
 /// Refuses to change the file owners while another instance that is running or starting needs the current shift.
-fn check_no_other_user(
+fn check_no_other_guest_needs_shift(
     state: &ClusterState,
     instance: &Instance,
     volume: VolumeId,
@@ -108,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    fn user(name: &str, config: &[(&str, &str)], runs: bool) -> Instance {
+    fn instance_using_volume(name: &str, config: &[(&str, &str)], runs: bool) -> Instance {
         let phase = if runs { Phase::Running } else { Phase::Stopped };
         let epoch = Epoch(1);
         let mut instance = testing::instance(name);
@@ -130,28 +130,28 @@ mod tests {
     }
 
     #[test]
-    fn files_stay_with_a_guest_that_runs() {
+    fn file_owners_are_not_shifted_while_a_running_guest_needs_them() {
         let ids = [("volatile.idmap.base", "2000000"), ("volatile.idmap.size", "65536")];
         let range = Some(IdMap { base: 2_000_000, size: 65_536 });
         let mut state = ClusterState::default();
         let volume = testing::volume("default", "data");
-        let new = user("new", &[], true);
+        let new = instance_using_volume("new", &[], true);
         let key = (volume.pool.clone(), volume.project.clone(), volume.name.clone(), volume.owner);
         state.volume_names.insert(key, volume.id);
         let id = volume.id;
         state.volumes.insert(id, volume);
         for (other_instance, current_shift, may_shift) in [
-            (user("c1", &ids, true), range, false),
-            (user("c1", &ids, true), None, true),
-            (user("c1", &ids, false), range, true),
-            (user("c1", &[], true), None, true),
-            (user("c1", &[("security.privileged", "true")], true), None, false),
+            (instance_using_volume("c1", &ids, true), range, false),
+            (instance_using_volume("c1", &ids, true), None, true),
+            (instance_using_volume("c1", &ids, false), range, true),
+            (instance_using_volume("c1", &[], true), None, true),
+            (instance_using_volume("c1", &[("security.privileged", "true")], true), None, false),
         ] {
             state.instances.insert(other_instance.id, other_instance.clone());
-            let checked = check_no_other_user(&state, &new, id, current_shift);
+            let checked = check_no_other_guest_needs_shift(&state, &new, id, current_shift);
             assert_eq!(checked.is_ok(), may_shift, "{other_instance:?}: {checked:?}");
         }
-        let why = check_no_other_user(&state, &new, id, None).unwrap_err().to_string();
+        let why = check_no_other_guest_needs_shift(&state, &new, id, None).unwrap_err().to_string();
         assert!(why.contains("the IDs of instance c1"), "{why}");
     }
 }

@@ -7,7 +7,7 @@ use basalt_model::device::{self, Device, DiskIo, DiskLimits, NicBus, Passthrough
 use basalt_model::instance::{Config, Instance};
 use basalt_model::keys::instance as keys;
 use basalt_model::keys::parse::is_true;
-use basalt_model::limit::{Cpu, max_processors};
+use basalt_model::limit::{Cpu, max_vcpus};
 use basalt_model::{ClusterState, microvm};
 use basalt_step::StepError;
 use uuid::Uuid;
@@ -28,7 +28,7 @@ pub(super) struct DerivedSettings {
 
 /// Returns the number of vCPUs for `limits.cpu`. Fails if that is too many for this host.
 pub(super) fn vcpu_count(limit: Option<&Cpu>, host_cpu_count: u32) -> Result<u32, StepError> {
-    let max_vcpus = max_processors(host_cpu_count);
+    let max_vcpus = max_vcpus(host_cpu_count);
     match limit {
         None => Ok(1),
         Some(Cpu::Set(set)) => Ok(u32::try_from(set.len()).unwrap_or(u32::MAX)),

@@ -89,7 +89,7 @@ impl Acls {
 }
 
 /// Returns the interfaces of the instances on this member, and of those that are moving here.
-pub(super) fn interfaces_here(view: &StateView, member: NodeId) -> Vec<Interface<'_>> {
+pub(super) fn local_guest_interfaces(view: &StateView, member: NodeId) -> Vec<Interface<'_>> {
     view.instances_on_or_moving_to(member)
         .flat_map(|instance| filter::managed_bridge_interfaces(view, instance))
         .collect()
@@ -143,7 +143,7 @@ impl Networks {
         let view = ctx.cluster.view();
         let Some(network) = view.networks.get(&network.id()) else { return Ok(()) };
         self.acls.cache.lock().resolved_policies.remove(&network.name);
-        let desired_acls = self.acls.desired_acls(&view, network, &interfaces_here(&view, ctx.local_member))?;
+        let desired_acls = self.acls.desired_acls(&view, network, &local_guest_interfaces(&view, ctx.local_member))?;
         if let Err(error) = self.host.ensure_acls(&desired_acls).await {
             let message = error_chain(&error);
             tracing::warn!(network = %network.name, why = message, "cannot apply the ACLs of the network; trying again");

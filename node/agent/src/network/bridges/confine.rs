@@ -160,7 +160,7 @@ impl Networks {
                 () = self.confinement_upkeep.resolvers_outdated.notified() => {}
             }
             // Change nothing while guests run that the cluster state does not know.
-            if self.unknown_guests.require_none(ctx).await.is_ok() {
+            if self.unknown_guests.require_none_running(ctx).await.is_ok() {
                 self.update_name_servers(ctx, CheckScope::Changes).await;
             }
         }

@@ -8,7 +8,7 @@ use basalt_model::network::port::{self, Port};
 use basalt_model::{NetworkName, NodeId};
 use basalt_net::{Assignment, BridgeSpec, Error, HwAddr};
 
-use super::acls::interfaces_here;
+use super::acls::local_guest_interfaces;
 use super::spec::{desired_bridge_spec, names, stays_stopped};
 use super::{Networks, defined_bridges};
 use crate::Context;
@@ -24,7 +24,7 @@ impl Networks {
         let mut locations = self.guest_locations.lock().await;
         self.update_spanning_bridges(ctx, &mut locations).await;
         let view = ctx.cluster.view();
-        let interfaces = interfaces_here(&view, ctx.local_member);
+        let interfaces = local_guest_interfaces(&view, ctx.local_member);
         // The relay here is a tunnel that carries the traffic of a network forward to the member that runs the
         // receiving guest. Hairpin mode on a bridge port lets a guest reach itself through a forward.
         // A failure is logged, and the next pass tries again.

@@ -15,7 +15,7 @@ use basalt_model::{NodeId, StateView};
 use basalt_net::{Hairpin, Relay};
 use basalt_runtime::error_chain;
 
-use super::acls::interfaces_here;
+use super::acls::local_guest_interfaces;
 use super::{Networks, defined_bridges};
 use crate::Context;
 use crate::network::acl;
@@ -37,7 +37,7 @@ impl Networks {
         self.update_relay_and_hairpins(
             &view,
             ctx.local_member,
-            &interfaces_here(&view, ctx.local_member),
+            &local_guest_interfaces(&view, ctx.local_member),
             &mut applied_forwarding,
         )
         .await

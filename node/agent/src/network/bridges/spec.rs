@@ -119,7 +119,7 @@ fn build_span(network: &Network, view: &StateView, local_member: NodeId) -> Span
     let local_isolated_ports = view
         .undeleted_instances_on(local_member)
         .filter(may_be_isolated)
-        .flat_map(|instance| port::addressed_ports_of(view, instance))
+        .flat_map(|instance| port::ports_with_stored_addresses(view, instance))
         .filter(is_isolated);
     // `isolated_ports_and_macs` holds the isolated interfaces on this host, and the MAC addresses of those on all
     // hosts.
@@ -291,7 +291,7 @@ mod tests {
 
     /// Prefixes of the keys that other modules read: those for user data, DNS zones, logical networks with this bridge
     /// as their uplink, ACLs, confinement and tunnels.
-    const OTHERS: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.", "tunnel."];
+    const PREFIXES_READ_ELSEWHERE: [&str; 5] = ["user.", "dns.zone.", "ipv4.ovn.", "security.", "tunnel."];
 
     fn bridge_with(config: &[(&str, &str)]) -> BridgeSpec {
         let lab = Network::new(NetworkName::new("lab").unwrap(), NetworkKind::Bridge);
@@ -312,9 +312,9 @@ mod tests {
     }
 
     #[test]
-    fn every_key_reaches_the_bridge() {
+    fn every_key_affects_the_bridge_spec() {
         let plain = bridge_with(&ADDRESSES);
-        let read_here = |entry: &&Entry| !OTHERS.iter().any(|family| entry.name.starts_with(family));
+        let read_here = |entry: &&Entry| !PREFIXES_READ_ELSEWHERE.iter().any(|family| entry.name.starts_with(family));
         for entry in bridge::TABLE.iter().filter(read_here) {
             let found = VALUES.iter().find(|(name, _)| *name == entry.name);
             let (name, value) = *found.unwrap_or_else(|| panic!("there is no value for {}", entry.name));

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_the_section_asks_for_nothing() {
+    fn a_missing_section_yields_the_defaults() {
         let mut mistakes = Vec::new();
         let ovn = OvnConfig::resolve(None, &mut mistakes);
         assert!(mistakes.is_empty() && !ovn.is_configured && ovn.encap_type.is_none());
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_a_type() {
+    fn a_tunnel_address_implies_geneve() {
         let ovn =
             resolve("encap_address = \"fd00::1\"\nsouthbound = \"tcp:10.0.0.1:6642,ssl:[fd00::2]:6642\"").unwrap();
         assert_eq!(ovn.encap_type.as_deref(), Some("geneve"));

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_is_what_was_there_and_is_not() {
+    fn removed_changed_and_downed_ports_count_as_lost() {
         let id = |n: u8| InstanceId(uuid::Uuid::from_u128(n.into()));
         let snapshot = |ports: Vec<BoundPort>| PortSnapshot::of(ports, BTreeSet::new());
         let both_ports = || vec![port("a", id(1), Some("br-int")), port("b", id(2), Some("br-int"))];

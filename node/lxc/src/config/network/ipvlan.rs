@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn the_host_answers_for_what_it_routes() {
+    fn only_routed_interfaces_get_proxy_entries_on_the_host() {
         let routed = Ipvlan {
             host_interface: "up0".into(),
             is_routed: true,

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_is_throttled_as_far_as_its_pause_needs() {
+    fn a_guest_is_throttled_as_far_as_the_downtime_limit_requires() {
         assert_eq!(
             [simulate_precopy(0.2, THROTTLE_THRESHOLD), simulate_precopy(0.8, THROTTLE_THRESHOLD)],
             [(3, 8, None), (3, 128, Some(5))]

@@ -225,8 +225,8 @@ pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTree
     for port in endpoint_ports.chain(OVN_DATABASE_PORTS) {
         add_element("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
     }
-    // `span::PORT` is the VXLAN port of bridges that span several members.
-    for port in [span::PORT, GENEVE_PORT] {
+    // `span::VXLAN_PORT` is the VXLAN port of bridges that span several members.
+    for port in [span::VXLAN_PORT, GENEVE_PORT] {
         add_element("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
     }
     for subnet in IpNet::aggregate(&[host_subnets, &[LINK_LOCAL4]].concat()) {

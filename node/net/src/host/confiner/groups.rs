@@ -3,7 +3,7 @@
 //! guest's interface on the bridge, and its `Record` is saved in a file for the next run of the agent.
 //!
 //! A former port is an interface that was confined, but is not in any group of the current policy. It stays confined
-//! until `retain_former_ports` removes it.
+//! until `retain_former_interfaces` removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -117,12 +117,12 @@ impl Groups {
         self.current_groups.insert(position, GroupElements { id: id.clone(), inputs, number, elements });
     }
 
-    pub(super) fn former_ports(&self) -> Vec<IfName> {
+    pub(super) fn former_interfaces(&self) -> Vec<IfName> {
         self.ungrouped_ports.keys().cloned().collect()
     }
 
     /// Removes the rules of the former ports that are not in `kept_ports`.
-    pub(super) fn retain_former_ports(&mut self, kept_ports: &BTreeSet<IfName>) {
+    pub(super) fn retain_former_interfaces(&mut self, kept_ports: &BTreeSet<IfName>) {
         for (name, _) in self.ungrouped_ports.extract_if(.., |name, _| !kept_ports.contains(name)) {
             self.unsaved_records.insert(name, None);
         }
@@ -140,7 +140,7 @@ impl Groups {
         sets
     }
 
-    pub(super) fn take_unsaved(&mut self) -> BTreeMap<IfName, Option<Record>> {
+    pub(super) fn take_unsaved_records(&mut self) -> BTreeMap<IfName, Option<Record>> {
         std::mem::take(&mut self.unsaved_records)
     }
 }

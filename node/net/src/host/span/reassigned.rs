@@ -163,7 +163,7 @@ fn chains(lost_addresses: &BTreeSet<(HwAddr, IpAddr)>) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn has(interface: u8, last: u8) -> Assignment {
+    fn assignment(interface: u8, last: u8) -> Assignment {
         Assignment {
             mac: HwAddr([2, 0, 0, 0, 0, interface]),
             addresses: vec![[10, 0, 0, last].into()],
@@ -173,20 +173,25 @@ mod tests {
 
     #[test]
     fn an_address_is_lost_while_another_interface_has_it() {
-        let changed = updated_records(updated_records([], &[has(1, 50)]), &[has(1, 51)]);
+        let changed = updated_records(updated_records([], &[assignment(1, 50)]), &[assignment(1, 51)]);
         assert!(reassigned_addresses(&changed).is_empty());
-        let taken = updated_records(changed, &[has(1, 52), has(2, 50)]);
-        assert_eq!(reassigned_addresses(&taken), [(has(1, 50).mac, [10, 0, 0, 50].into())].into());
-        let stopped = Assignment { is_guest_stopped: true, ..has(1, 52) };
-        for later in [vec![stopped, has(2, 50)], vec![has(1, 50)], vec![has(1, 52)], vec![has(2, 50)]] {
+        let taken = updated_records(changed, &[assignment(1, 52), assignment(2, 50)]);
+        assert_eq!(reassigned_addresses(&taken), [(assignment(1, 50).mac, [10, 0, 0, 50].into())].into());
+        let stopped = Assignment { is_guest_stopped: true, ..assignment(1, 52) };
+        for later in [
+            vec![stopped, assignment(2, 50)],
+            vec![assignment(1, 50)],
+            vec![assignment(1, 52)],
+            vec![assignment(2, 50)],
+        ] {
             assert!(reassigned_addresses(&updated_records(taken.clone(), &later)).is_empty(), "{later:?}");
         }
     }
 
     #[test]
     fn the_record_of_an_interface_is_bounded() {
-        let rows = (1..100).fold(Vec::new(), |rows, last| updated_records(rows, &[has(1, last)]));
+        let rows = (1..100).fold(Vec::new(), |rows, last| updated_records(rows, &[assignment(1, last)]));
         assert_eq!(rows.len(), 1 + MAX_FORMER_ADDRESSES);
-        assert_eq!(updated_records(rows.clone(), &[has(1, 99)]), rows);
+        assert_eq!(updated_records(rows.clone(), &[assignment(1, 99)]), rows);
     }
 }

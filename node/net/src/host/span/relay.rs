@@ -20,7 +20,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use super::{Host, TunnelEnds, delete_vxlan, ensure_vxlan, flood_to, netlink_error, rules};
+use super::{Host, TunnelEnds, delete_vxlan, ensure_vxlan, netlink_error, rules, set_broadcast_peers};
 use crate::forward::RELAY_INTERFACE as INTERFACE;
 use crate::netlink::marked::{self, MarkedRoute};
 use crate::netlink::{self, LinkChange};
@@ -134,7 +134,9 @@ impl Host {
         };
         state.create()?;
         // The link must not exist without the rules that let only members send through it.
-        if let Err(error) = table.ensure(&*self.runner, &[rules::packet_chains(&ends), chains(relay)].concat()).await {
+        if let Err(error) =
+            table.ensure(&*self.runner, &[rules::tunnel_filter_chains(&ends), chains(relay)].concat()).await
+        {
             delete_vxlan(&name).await?;
             return Err(error);
         }
@@ -161,7 +163,7 @@ async fn ensure_link(name: &IfName, relay: &Relay, ends: &TunnelEnds) -> Result<
     let local_endpoint = Endpoint::for_member(relay.local_member_id);
     let interface_for_errors = name;
     let link = ensure_vxlan(name, VXLAN_ID, ends.local, interface_for_errors).await?;
-    flood_to(name, link.index, &ends.peers).await?;
+    set_broadcast_peers(name, link.index, &ends.peers).await?;
     if link.mac != Some(local_endpoint.mac()) || link.mtu != relay.mtu || !link.up {
         let change = LinkChange {
             mac: Some(local_endpoint.mac()),

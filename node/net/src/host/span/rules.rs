@@ -10,7 +10,7 @@
 //! ```
 //! The `inet` rules run before source NAT, because afterwards the packets of guests would have a member's address.
 
-use basalt_model::network::span::PORT;
+use basalt_model::network::span::VXLAN_PORT;
 use basalt_runtime::CommandRunner;
 
 use super::TunnelEnds;
@@ -27,7 +27,7 @@ pub(super) async fn ensure(
     tunnel: &IfName,
     ends: &TunnelEnds,
 ) -> Result<(), Error> {
-    for (family, chains) in FAMILIES.into_iter().zip([packet_chains(ends), frame_chains(spec, tunnel, ends)]) {
+    for (family, chains) in FAMILIES.into_iter().zip([tunnel_filter_chains(ends), frame_chains(spec, tunnel, ends)]) {
         let state = state.subdirectory(family);
         state.create()?;
         table(family, &state, &spec.name).ensure(runner, &chains).await?;
@@ -52,7 +52,7 @@ fn member_condition(side: &str, ends: &TunnelEnds) -> String {
     format!("{family} {side} {}", set(ends.peers.iter().chain([&ends.local])))
 }
 
-pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
+pub(super) fn tunnel_filter_chains(ends: &TunnelEnds) -> Vec<String> {
     let from_member = member_condition("saddr", ends);
     let to_member = member_condition("daddr", ends);
     let tunnel_rules = [
@@ -63,8 +63,11 @@ pub(super) fn packet_chains(ends: &TunnelEnds) -> Vec<String> {
         // remaining addresses are dropped here. In `fib`, `unicast` means an address of another host.
         "fib daddr type != unicast drop".to_owned(),
     ];
-    let entry_chain =
-        base_chain("prerouting", "filter hook prerouting priority filter", &[format!("udp dport {PORT} jump tunnel")]);
+    let entry_chain = base_chain(
+        "prerouting",
+        "filter hook prerouting priority filter",
+        &[format!("udp dport {VXLAN_PORT} jump tunnel")],
+    );
     [chain("tunnel", &tunnel_rules)].into_iter().chain(entry_chain).collect()
 }
 
@@ -74,7 +77,7 @@ fn frame_chains(spec: &BridgeSpec, tunnel: &IfName, ends: &TunnelEnds) -> Vec<St
     let from_tunnel = format!("iifname \"{tunnel}\"");
     let to_tunnel = format!("oifname \"{tunnel}\"");
     let drop_forged_rule = format!(
-        "udp dport {PORT} iifname \"{}*\" {} drop",
+        "udp dport {VXLAN_PORT} iifname \"{}*\" {} drop",
         span.guest_interface_prefix,
         member_condition("daddr", ends)
     );

@@ -48,7 +48,7 @@ async fn switch(directory: &Path, drive: &Drive, mut chain: Chain) {
         push(&mut chain).await;
         if done > 0 {
             let file = open_layer(&chain, &chain.top, true, cache).unwrap();
-            qmp.add_disk(&file, |filename| chain.top.file_node(filename, cache)).await.unwrap();
+            qmp.add_block_node(&file, |filename| chain.top.file_node(filename, cache)).await.unwrap();
         }
         if done > 1 {
             qmp.run(&BlockdevAdd { node: chain.top.top_node(None, cache) }).await.unwrap();

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use basalt_driver::Medium;
 use serde_json::{Value, json};
 
-use super::{DIRTY_BITMAP_NAME, MIN_POLL_INTERVAL, POLL_INTERVAL, ROOT};
+use super::{DIRTY_BITMAP_NAME, MIN_POLL_INTERVAL, POLL_INTERVAL, ROOT_DEVICE_NAME};
 use crate::driver::CONNECT_TIMEOUT;
 use crate::hardware::{Drive, name_in_guest};
 use crate::qmp::{
@@ -73,7 +73,7 @@ impl IncrementalCopy {
     /// `incus_DEVICE`. The prefix is replaced instead of added, because that name may already have QEMU's maximum
     /// length.
     fn node_name(&self, root_name: &str, prefix: &str) -> String {
-        if self.device == ROOT {
+        if self.device == ROOT_DEVICE_NAME {
             root_name.to_owned()
         } else {
             name_in_guest(&self.device).replacen(&name_in_guest(""), prefix, 1)
@@ -101,7 +101,7 @@ impl IncrementalCopy {
         };
         match source {
             SecondNodeSource::File(file) => {
-                qmp.add_disk(file, |filename| with_node_name(disk.block_node(filename))).await?
+                qmp.add_block_node(file, |filename| with_node_name(disk.block_node(filename))).await?
             }
             SecondNodeSource::Node(top_node_name) => {
                 let mut node = with_node_name(disk.raw_node_over(top_node_name.as_str().into()));

@@ -3,7 +3,7 @@
 //! In the messages of `resume_obstacle`, "it" is the target member. A VM is "emulated" if it runs without KVM. Its
 //! vsock is provided by the host's kernel, by the vsock helper, or not at all.
 
-use super::{Description, HELPER_VSOCK, KERNEL_VSOCK};
+use super::{HELPER_VSOCK, KERNEL_VSOCK, VmDescription};
 use crate::hardware::HostCpu;
 use crate::vsock::INSTALL_COMMAND;
 
@@ -43,8 +43,8 @@ impl MemoryGrowth {
 /// `processor` is `None` if it is emulated. `local_description` has this host's QEMU version and vsock provider.
 /// `host_cpu` is `None` without KVM.
 pub(super) fn resume_obstacle(
-    source_description: &Description,
-    local_description: &Description,
+    source_description: &VmDescription,
+    local_description: &VmDescription,
     host_cpu: Option<&HostCpu>,
 ) -> Option<String> {
     let version_parts = source_description.machine_type.trim_start_matches("pc-q35-").split_once('.');
@@ -103,7 +103,7 @@ mod tests {
     }
 
     /// Returns the obstacle on a target host whose QEMU offers the features `avx` and `sse` if its processor has them.
-    fn resume_obstacle(source: &Description, target: &Description) -> Option<String> {
+    fn resume_obstacle(source: &VmDescription, target: &VmDescription) -> Option<String> {
         let host = target.processor.clone().map(|processor| {
             let flags = serde_json::to_value(&processor).unwrap()["flags"].clone();
             let has = |name: &str| (name.to_owned(), flags.as_array().unwrap().contains(&name.into()));
@@ -119,7 +119,7 @@ mod tests {
             let cpu = Some(processor.to_cpu_model(features.iter().map(|name| (*name).to_owned()).collect()));
             let machine_type = "pc-q35-9.1".into();
             let vm = VmRecord { cpu, ..VmRecord::default() };
-            Description {
+            VmDescription {
                 machine_type,
                 qemu_version: (9, 1),
                 processor: Some(processor),
@@ -134,9 +134,9 @@ mod tests {
     }
 
     #[test]
-    fn a_vm_goes_on_only_where_it_finds_the_same() {
+    fn a_vm_resumes_only_on_a_compatible_host() {
         let vm = VmRecord::default();
-        let source = Description {
+        let source = VmDescription {
             machine_type: "pc-q35-9.1".into(),
             qemu_version: (9, 1),
             processor: Some(processor("AMD", "sse avx", 43)),
@@ -144,23 +144,23 @@ mod tests {
             vm_record: vm,
         };
         assert_eq!(resume_obstacle(&source, &source), None);
-        let newer = Description {
+        let newer = VmDescription {
             qemu_version: (10, 0),
             processor: Some(processor("AMD", "avx sse avx2", 48)),
             ..source.clone()
         };
         assert_eq!(resume_obstacle(&source, &newer), None);
-        let emulated = Description { processor: None, ..source.clone() };
-        let emulated_on_newer_qemu = Description { processor: None, ..newer.clone() };
+        let emulated = VmDescription { processor: None, ..source.clone() };
+        let emulated_on_newer_qemu = VmDescription { processor: None, ..newer.clone() };
         for (target, why) in [
-            (Description { qemu_version: (8, 2), ..source.clone() }, "does not know the machine type pc-q35-9.1"),
-            (Description { vsock_provider: "none".into(), ..source.clone() }, "vsock"),
-            (Description { processor: Some(processor("AMD", "sse", 43)), ..source.clone() }, "does not support avx"),
+            (VmDescription { qemu_version: (8, 2), ..source.clone() }, "does not know the machine type pc-q35-9.1"),
+            (VmDescription { vsock_provider: "none".into(), ..source.clone() }, "vsock"),
+            (VmDescription { processor: Some(processor("AMD", "sse", 43)), ..source.clone() }, "does not support avx"),
             (
-                Description { processor: Some(processor("AMD", "sse avx", 39)), ..source.clone() },
+                VmDescription { processor: Some(processor("AMD", "sse avx", 39)), ..source.clone() },
                 "of 39 bits, not of 43",
             ),
-            (Description { processor: Some(processor("Intel", "sse avx", 43)), ..source.clone() }, "made by Intel"),
+            (VmDescription { processor: Some(processor("Intel", "sse avx", 43)), ..source.clone() }, "made by Intel"),
             (emulated.clone(), "no KVM"),
         ] {
             let reported = resume_obstacle(&source, &target).unwrap_or_default();
@@ -173,14 +173,14 @@ mod tests {
 
     /// If such a VM were migrated, QEMU would exit, and the VM's memory would be lost.
     #[test]
-    fn an_emulated_vm_that_has_grown_stays() {
+    fn an_emulated_vm_with_added_memory_cannot_migrate() {
         let reported = |uses_kvm, has_grown| MemoryGrowth { uses_kvm, has_grown }.migration_obstacle(1 << 30);
         assert_eq!([reported(true, true), reported(true, false), reported(false, false)], [None, None, None]);
         assert!(reported(false, true).unwrap().ends_with("restart it, or set limits.memory=1024MiB"));
     }
 
     #[test]
-    fn a_vm_needs_the_vsock_that_it_has() {
+    fn a_vsock_mismatch_names_its_remedy() {
         for (source, target, remedy) in [
             (KERNEL_VSOCK, HELPER_VSOCK, ": modprobe vhost_vsock"),
             (HELPER_VSOCK, KERNEL_VSOCK, ": modprobe -r vhost_vsock"),
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_can_be_moved_after_another_start() {
+    fn a_hyper_v_blocker_advises_a_restart() {
         // This is QEMU's exact message.
         let why = "'hv-passthrough' CPU flag prevents migration, use explicit set of hv-* flags instead";
         let reported = explain_blocker(why.into());

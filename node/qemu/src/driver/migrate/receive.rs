@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::multifd::Endpoint;
 use super::{
-    DISK_READY_BYTE, DISK_SOCKET, Description, DiskConnection, PROGRESS_INTERVAL, all_drives, nbd,
+    DISK_READY_BYTE, DISK_SOCKET, DiskConnection, PROGRESS_INTERVAL, VmDescription, all_drives, nbd,
     progress_unless_in_state, split_connections,
 };
 use crate::driver::{QemuDriver, qmp_error};
@@ -73,7 +73,7 @@ impl QemuDriver {
     pub(super) async fn create_incoming_vm(
         &self,
         guest: &GuestSpec,
-        source_description: &Description,
+        source_description: &VmDescription,
     ) -> Result<(), Error> {
         let source_devices = source_description.vm_record.devices.as_ref();
         let source_devices = source_devices.ok_or_else(|| Error::Unsupported("the VM's devices are unknown".into()))?;

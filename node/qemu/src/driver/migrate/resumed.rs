@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use basalt_driver::host::step_error;
 use basalt_driver::{Error, Guest, GuestSpec, Limits, Vm};
 
-use super::Description;
+use super::VmDescription;
 use crate::driver::recorded::{Hardware, READ_HARDWARE_STEP};
 use crate::hardware::{Devices, HardwareRecord};
 
-impl Description {
+impl VmDescription {
     /// Returns the spec and hardware for a VM that resumes here with these `devices`. `self` describes the VM as it ran
     /// before. `memory_directory` holds its saved memory, if it resumes from a file. Does blocking I/O.
     pub(super) fn spec_and_hardware_to_resume(
@@ -90,7 +90,7 @@ mod tests {
             vsock_id: 3,
             ..VmRecord::default()
         };
-        let description = Description {
+        let description = VmDescription {
             machine_type: "pc-q35-9.1".to_owned(),
             qemu_version: (9, 1),
             processor: None,

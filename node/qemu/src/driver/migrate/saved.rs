@@ -29,7 +29,7 @@ use uuid::Uuid;
 
 use super::multifd::Endpoint;
 use super::send::StateAfterAbort;
-use super::{Description, progress_unless_in_state, receive};
+use super::{VmDescription, progress_unless_in_state, receive};
 use crate::driver::recorded::Hardware;
 use crate::driver::{QemuDriver, qmp_error};
 use crate::hardware::{Device, Devices, PluggedDevice};
@@ -51,7 +51,7 @@ struct Header {
     /// Identifies this saved memory.
     name: Uuid,
     #[serde(rename = "machine")]
-    vm_description: Description,
+    vm_description: VmDescription,
 }
 
 /// Reads the header of the saved memory file in `directory`, if the file exists.

@@ -21,8 +21,8 @@ use super::changes::{self, IncrementalCopy, SecondNodeSource};
 use super::multifd::{Endpoint, listen_for_qemu};
 use super::slowdown::ThrottleTracker;
 use super::{
-    DIRTY_BITMAP_NAME, DISK_READY_BYTE, DISK_SOCKET, MIN_POLL_INTERVAL, PROGRESS_INTERVAL, ROOT, all_drives,
-    non_root_drives, progress_unless_in_state, spawn_relay, split_connections,
+    DIRTY_BITMAP_NAME, DISK_READY_BYTE, DISK_SOCKET, MIN_POLL_INTERVAL, PROGRESS_INTERVAL, ROOT_DEVICE_NAME,
+    all_drives, non_root_drives, progress_unless_in_state, spawn_relay, split_connections,
 };
 use crate::driver::layers::switch_to_chain;
 use crate::driver::{CONNECT_TIMEOUT, Host, QemuDriver, qmp_error};
@@ -161,7 +161,7 @@ impl QemuDriver {
         let process = self.require_running(id).await?;
         let devices = self.host.read_vm_record(id).ok().and_then(|record| record.devices);
         let writable_drives = non_root_drives(devices.as_ref()).filter(|drive| !drive.readonly);
-        let disks: Vec<&str> = writable_drives.map(|drive| drive.name.as_str()).chain([ROOT]).collect();
+        let disks: Vec<&str> = writable_drives.map(|drive| drive.name.as_str()).chain([ROOT_DEVICE_NAME]).collect();
         let cleanup = async {
             let mut qmp = self.connect_qmp(id).await?;
             for device in &disks {
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn no_pause_is_too_long_for_qemu() {
+    fn the_downtime_is_capped_at_the_maximum_of_qemu() {
         assert_eq!(to_downtime_ms(Duration::from_millis(500)), 500);
         assert_eq!(to_downtime_ms(Duration::from_secs(24 * 3600)), MAX_DOWNTIME_MS);
     }

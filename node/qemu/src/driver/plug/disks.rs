@@ -96,7 +96,7 @@ impl DeviceChanger<'_> {
             }
             if *drive != previous_drive {
                 // Updates the VM's record of its devices.
-                self.write()?;
+                self.write_vm_record()?;
             }
         }
         Ok(())

@@ -51,10 +51,10 @@ fn a_share_is_written_once() {
     share.write(&at).unwrap();
     assert_eq!(files(&at), first);
     for offered in [true, false] {
-        let access = Access::new(&keys, offered);
-        assert_eq!(read_access(&at).unwrap() == access, offered, "as written before");
+        let access = GuestApiSettings::new(&keys, offered);
+        assert_eq!(read_guest_api_access(&at).unwrap() == access, offered, "as written before");
         write_access(&at, &access).unwrap();
-        assert_eq!(read_access(&at), Some(access));
+        assert_eq!(read_guest_api_access(&at), Some(access));
     }
 
     // The next start: no templates are due, and the host has the other agent.

@@ -195,7 +195,7 @@ impl Disk {
     }
 
     /// Flushes at the guest's request. Also reports writes that an earlier flush has lost.
-    pub(super) fn sync(&self) -> io::Result<()> {
+    pub(super) fn flush_for_guest(&self) -> io::Result<()> {
         let result = self.flush();
         if self.has_lost_writes.swap(false, SeqCst) {
             Err(io::Error::other("writes were lost"))

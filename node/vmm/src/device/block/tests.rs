@@ -1,7 +1,7 @@
 use std::os::unix::fs::MetadataExt;
 
 use super::*;
-use crate::device::testing::{DISK, Driver, Host};
+use crate::device::testing::{DISK_BYTES, Driver, Host};
 use crate::protocol::{self, Limits};
 
 fn request(kind: u64, sector: u64, data: &[u8]) -> Vec<u8> {
@@ -27,11 +27,11 @@ fn a_guest_reads_what_it_has_written_and_stays_within_its_disk() {
         Some([&[7; 512][..], &[STATUS_OK]].concat())
     );
     assert!(driver.ask(0, &request(REQUEST_GET_ID, 0, &[]), 21).unwrap().unwrap().starts_with(b"incus_data\0"));
-    for sector in [DISK / SECTOR_BYTES, u64::MAX, 1 << 55] {
+    for sector in [DISK_BYTES / SECTOR_BYTES, u64::MAX, 1 << 55] {
         assert_eq!(write(&mut driver, sector), Some(vec![STATUS_FAILED]));
     }
     assert_eq!(driver.ask(0, &request(99, 0, &[]), 1).unwrap(), Some(vec![STATUS_UNSUPPORTED]));
-    assert_eq!((host.disk.file().metadata().unwrap().len(), host.disk.counters().bytes), (DISK, [512; 2]));
+    assert_eq!((host.disk.file().metadata().unwrap().len(), host.disk.counters().bytes), (DISK_BYTES, [512; 2]));
     assert!(driver.ask(0, &[0; 15], 1).is_err());
 }
 
@@ -85,14 +85,14 @@ fn a_block_device_gets_discards() {
 #[test]
 fn a_disk_that_shrinks_stops_its_guest() {
     let (host, mut driver) = disk();
-    host.disk.file().set_len(2 * DISK).unwrap();
+    host.disk.file().set_len(2 * DISK_BYTES).unwrap();
     assert!(host.disk.update_limits_and_size(Limits::default()).unwrap());
-    assert_eq!(write(&mut driver, DISK / SECTOR_BYTES), Some(vec![STATUS_OK]));
-    host.disk.file().set_len(DISK).unwrap();
+    assert_eq!(write(&mut driver, DISK_BYTES / SECTOR_BYTES), Some(vec![STATUS_OK]));
+    host.disk.file().set_len(DISK_BYTES).unwrap();
     assert!(!host.disk.update_limits_and_size(Limits::default()).unwrap());
-    let error = driver.ask(0, &request(REQUEST_WRITE, DISK / SECTOR_BYTES, &[7; 512]), 1).unwrap_err();
+    let error = driver.ask(0, &request(REQUEST_WRITE, DISK_BYTES / SECTOR_BYTES, &[7; 512]), 1).unwrap_err();
     assert!(format!("{error:#}").ends_with("data has shrunk from 2097152 to 1048576 bytes"), "{error:#}");
-    assert_eq!(host.disk.file().metadata().unwrap().len(), DISK);
+    assert_eq!(host.disk.file().metadata().unwrap().len(), DISK_BYTES);
 }
 
 #[test]

@@ -1,7 +1,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::device::testing::{self, BUFFERS, Driver, Host, MEMORY, NEXT, QUEUE_SIZE, WRITE, queue_structure_addresses};
+use crate::device::testing::{
+    self, Driver, FIRST_BUFFER_ADDRESS, Host, MEMORY_BYTES, NEXT, QUEUE_SIZE, WRITE, queue_structure_addresses,
+};
 
 const INDIRECT: u16 = 4;
 /// For each type of device, a queue that it always takes from.
@@ -17,18 +19,21 @@ fn every_device_stops_its_guest_for_a_chain_that_is_invalid() {
     for (kind, queue) in (0..).zip(QUEUES) {
         let [table, available, used] = queue_structure_addresses(queue);
         for (chain, why) in [
-            (vec![(BUFFERS, 64, NEXT, 0)], "loops"),
-            (vec![(BUFFERS, 64, NEXT, 1), (BUFFERS, 64, NEXT, 0)], "loops"),
-            (vec![(BUFFERS, 64, NEXT, 999)], "leaves its table"),
+            (vec![(FIRST_BUFFER_ADDRESS, 64, NEXT, 0)], "loops"),
+            (vec![(FIRST_BUFFER_ADDRESS, 64, NEXT, 1), (FIRST_BUFFER_ADDRESS, 64, NEXT, 0)], "loops"),
+            (vec![(FIRST_BUFFER_ADDRESS, 64, NEXT, 999)], "leaves its table"),
             (vec![(table, 16, INDIRECT, 0)], "loops"),
-            (vec![(MEMORY, 16, INDIRECT, 0)], "leaves its table"),
-            (vec![(MEMORY - 1, 64, 0, 0)], "outside of the memory"),
+            (vec![(MEMORY_BYTES, 16, INDIRECT, 0)], "leaves its table"),
+            (vec![(MEMORY_BYTES - 1, 64, 0, 0)], "outside of the memory"),
             (vec![(u64::MAX, 64, WRITE, 0)], "outside of the memory"),
-            (vec![(BUFFERS, u32::MAX, WRITE, 0)], "outside of the memory"),
+            (vec![(FIRST_BUFFER_ADDRESS, u32::MAX, WRITE, 0)], "outside of the memory"),
             (vec![(table - 1, 2, WRITE, 0)], "overlaps its own queue"),
             (vec![(available, 1, WRITE, 0)], "overlaps its own queue"),
             (vec![(used + 8, 1, WRITE, 0)], "overlaps its own queue"),
-            (vec![(BUFFERS, 64, WRITE | NEXT, 1), (BUFFERS, 64, 0, 0)], "follows one to write"),
+            (
+                vec![(FIRST_BUFFER_ADDRESS, 64, WRITE | NEXT, 1), (FIRST_BUFFER_ADDRESS, 64, 0, 0)],
+                "follows one to write",
+            ),
         ] {
             let mut driver = Driver::new(host.device(kind).unwrap()).unwrap();
             driver.offer_raw(queue, &chain).unwrap();
@@ -56,7 +61,7 @@ fn every_device_stops_its_guest_for_a_queue_that_is_invalid() {
                 "{size}"
             );
         }
-        for places in [[0x1001, 0x2000, 0x3000], [0x1000, MEMORY - 2, 0x3000], [0x1000, 0x2000, u64::MAX - 3]] {
+        for places in [[0x1001, 0x2000, 0x3000], [0x1000, MEMORY_BYTES - 2, 0x3000], [0x1000, 0x2000, u64::MAX - 3]] {
             let error = reported(driver.set_up(QUEUE_SIZE, |_| places).unwrap_err());
             assert!(error.ends_with("is not aligned, or is outside of the memory"), "{error}");
         }
@@ -67,7 +72,9 @@ fn every_device_stops_its_guest_for_a_queue_that_is_invalid() {
 fn buffers_may_overlap_each_other_and_an_interrupt_waits_while_it_is_masked() {
     let mut driver = Driver::new(Host::new().unwrap().device(6).unwrap()).unwrap();
     driver.function.write(0x200c, &[1]).unwrap();
-    driver.offer_raw(0, &[(BUFFERS, 64, WRITE | NEXT, 1), (BUFFERS + 32, 64, WRITE, 0)]).unwrap();
+    driver
+        .offer_raw(0, &[(FIRST_BUFFER_ADDRESS, 64, WRITE | NEXT, 1), (FIRST_BUFFER_ADDRESS + 32, 64, WRITE, 0)])
+        .unwrap();
     driver.process_queues().unwrap();
     assert_eq!((driver.finished_count(0), driver.sent_interrupts.0.lock().unwrap().len()), (1, 0));
     let driver = driver.moved_to(Host::new().unwrap().device(6).unwrap()).unwrap();

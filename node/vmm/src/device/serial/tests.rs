@@ -1,10 +1,10 @@
 use super::*;
-use crate::device::testing::Sent;
+use crate::device::testing::SentInterrupts;
 
 fn port(directory: &Path) -> (Serial, UnixStream) {
     let listener = UnixListener::bind(directory.join("console.sock")).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let serial = Serial::new(directory, listener, Arc::new(Sent::default())).unwrap();
+    let serial = Serial::new(directory, listener, Arc::new(SentInterrupts::default())).unwrap();
     serial.resume();
     (serial, UnixStream::connect(directory.join("console.sock")).unwrap())
 }

@@ -91,7 +91,7 @@ pub(in crate::apply) fn reassign_addresses(
     let Some(network) = state.networks.get(id).filter(|network| network.spans_cluster()) else { return Ok(()) };
     let leased_addresses = leases.iter().map(|lease| ((lease.instance, lease.device.clone()), lease.ipv4));
     let old_addresses: BTreeMap<InterfaceKey, Option<Ipv4Addr>> = leased_addresses.chain(current_addresses).collect();
-    let ports = state.instances.values().flat_map(|instance| port::addressed_ports_of(state, instance));
+    let ports = state.instances.values().flat_map(|instance| port::ports_with_stored_addresses(state, instance));
     let mut ports: Vec<_> = ports.filter(|port| port.network.is_same_network(network)).collect();
     // If the DHCP servers of two members have leased the same address, a running guest has priority, and then the older
     // instance.

@@ -16,15 +16,15 @@ pub(super) fn hand_over(state: &mut ClusterState, id: VolumeId, epoch: Epoch, ne
         return Err(Rejected::Stale(format!("storage volume {} is not shared under epoch {epoch}", volume.name)));
     }
     // An instance that uses the volume and is on the volume's current owner, or is moving there, prevents the handover.
-    if let Some(instance) = state.user_pinning_shared_volume(&volume) {
+    if let Some(instance) = state.instance_pinning_shared_volume(&volume) {
         return Err(Rejected::Busy(format!("storage volume {} is used by instance {}", volume.name, instance.name)));
     }
     check_member_active(state, new_owner)?;
-    change_holder(state, &volume, new_owner);
+    change_shared_volume_owner(state, &volume, new_owner);
     Ok(())
 }
 
-pub(in crate::apply) fn change_holder(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
+pub(in crate::apply) fn change_shared_volume_owner(state: &mut ClusterState, volume: &CustomVolume, owner: NodeId) {
     let epoch = state.latest_epoch_of(volume).next();
     // `attached_move::change_owner` also updates the index of volume names, whose keys include the owner. A volume that
     // is being deleted has released its name and has no entry in that index, so its record is changed directly.
@@ -44,7 +44,7 @@ pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old
         while let Some((device, volume, node)) =
             state.instances.get(&id).and_then(|instance| find_volume_held_elsewhere(state, instance))
         {
-            if state.user_pinning_shared_volume(&volume).is_some() {
+            if state.instance_pinning_shared_volume(&volume).is_some() {
                 let owner_name =
                     state.members.get(&volume.owner).map(|member| member.name.to_string()).unwrap_or_default();
                 let why = format!(
@@ -54,7 +54,7 @@ pub(in crate::apply) fn assign_to_instance_members(state: &mut ClusterState, old
                 return Err(invalid(&format!("devices.{device}.{}", SOURCE.name()), why));
             }
             attached_move::check_idle(state, &[&volume])?;
-            change_holder(state, &volume, node);
+            change_shared_volume_owner(state, &volume, node);
         }
     }
     Ok(())

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use crate::apply::{Outcome, invalid, not_found};
-use crate::device::{self, VolumeDisk, is_volume, set_volume};
+use crate::device::{self, VolumeDisk, refers_to_volume, set_volume};
 use crate::instance::{Devices, Instance, Placement};
 use crate::keys::InvalidKey;
 use crate::keys::disk::{PATH, SOURCE};
@@ -56,7 +56,11 @@ pub(in crate::apply) fn check_disk(
 
 /// Checks that an instance can use its volumes on its member, or on any member if it is not placed yet. `is_running`
 /// means that its guest is running or about to start.
-pub(in crate::apply) fn check_usable(state: &ClusterState, instance: &Instance, is_running: bool) -> Outcome {
+pub(in crate::apply) fn check_instance_can_use_volumes(
+    state: &ClusterState,
+    instance: &Instance,
+    is_running: bool,
+) -> Outcome {
     let owner = instance.placement.owner().map(|(node, _)| node);
     for (device, disk) in state.volume_disks(&instance.project, &instance.spec) {
         let device_error = |error: InvalidKey| invalid(&format!("devices.{device}.{}", error.key), error.why);
@@ -214,7 +218,7 @@ pub(super) fn redirect_users(
     for mut profile in profiles {
         replace_volume_references(&mut profile.devices, old_volume, new_volume);
         profile.generation = profile.generation.next();
-        affected_instances.extend(state.profile_users(&profile.project, &profile.name).map(|user| user.id));
+        affected_instances.extend(state.instances_using_profile(&profile.project, &profile.name).map(|user| user.id));
         state.profiles.insert((profile.project.clone(), profile.name.clone()), profile);
     }
     for user in users.iter().filter(|user| !has_namesakes || user.placement.owner().is_some()) {
@@ -239,7 +243,7 @@ pub(super) fn redirect_users(
         state.instances.mark_changed(id);
         if let Some(instance) = state.instances.get(&id) {
             let is_running = false;
-            check_usable(state, instance, is_running)?;
+            check_instance_can_use_volumes(state, instance, is_running)?;
         }
     }
     Ok(())
@@ -248,7 +252,9 @@ pub(super) fn redirect_users(
 /// Replaces references to a volume in `devices`. Returns whether there were any.
 fn replace_volume_references(devices: &mut Devices, old_volume: &CustomVolume, new_volume: &CustomVolume) -> bool {
     let mut has_replaced = false;
-    for device_config in devices.values_mut().filter(|device| is_volume(device, &old_volume.pool, &old_volume.name)) {
+    for device_config in
+        devices.values_mut().filter(|device| refers_to_volume(device, &old_volume.pool, &old_volume.name))
+    {
         set_volume(device_config, &new_volume.pool, &new_volume.name);
         has_replaced = true;
     }
@@ -277,7 +283,7 @@ pub(super) fn describe_user_in_project(state: &ClusterState, project: &ProjectNa
 pub(super) fn check_invariants(state: &ClusterState, violations: &mut Vec<String>) {
     for instance in state.instances.values().filter(|instance| instance.placement.owner().is_some()) {
         let is_running = false;
-        if let Err(why) = check_usable(state, instance, is_running) {
+        if let Err(why) = check_instance_can_use_volumes(state, instance, is_running) {
             violations.push(format!("instance {} lacks a storage volume: {why}", instance.name));
         }
     }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn only_containers_have_them_once_all_members_know_them() {
+    fn ipvlan_needs_a_container_and_a_feature_level() {
         let device = parse(&map(&BASE)).unwrap();
         assert!(device.check_engine(Engine::Lxc).is_ok());
         assert_eq!(device.check_engine(Engine::Qemu).unwrap_err().key, "nictype");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn they_refer_to_the_interface_that_they_share() {
+    fn an_ipvlan_device_refers_to_its_host_interface() {
         let tagged = [&BASE[..], &[("vlan", "5")]].concat();
         for (device_config, interface) in [(&BASE[..], "eth0"), (&tagged[..], "eth0.5")] {
             assert_eq!(parse(&map(device_config)).unwrap().references(), [Reference::Interface(interface)]);

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use basalt_schema::keys::parse;
 use serde::{Deserialize, Serialize};
 
-use crate::device::disk::is_absolute_without_parent;
+use crate::device::disk::is_absolute_without_dot_dot;
 
 /// An address with its ports, or a unix socket. It is serialized as the text that users write, such as `tcp:[::]:80`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -91,7 +91,7 @@ impl FromStr for Endpoint {
         match text.split_once(':') {
             Some(("tcp", address)) => parse_ip_and_ports(address).map(Endpoint::Tcp),
             Some(("udp", address)) => parse_ip_and_ports(address).map(Endpoint::Udp),
-            Some(("unix", path)) if is_socket(path) => Ok(Endpoint::Unix(path.to_owned())),
+            Some(("unix", path)) if is_valid_socket_path(path) => Ok(Endpoint::Unix(path.to_owned())),
             Some(_) | None => Err(invalid()),
         }
     }
@@ -105,9 +105,9 @@ fn parse_ip(text: &str) -> Option<IpAddr> {
     }
 }
 
-fn is_socket(path: &str) -> bool {
+fn is_valid_socket_path(path: &str) -> bool {
     let is_abstract = path.strip_prefix('@').is_some_and(|name| !name.is_empty());
-    let is_file = is_absolute_without_parent(path) && !path.ends_with('/');
+    let is_file = is_absolute_without_dot_dot(path) && !path.ends_with('/');
     (is_abstract || is_file) && path.len() <= MAX_SOCKET_PATH_BYTES && !path.contains(char::is_control)
 }
 

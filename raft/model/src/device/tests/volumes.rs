@@ -55,7 +55,7 @@ fn devices_follow_their_volume() {
         (&[("type", "disk"), ("pool", "p"), ("path", "/")], false),
         (&[("type", "none"), ("pool", "p"), ("source", "old data")], false),
     ] {
-        assert_eq!(is_volume(&map(pairs), &pool, &name), is_it, "{pairs:?}");
+        assert_eq!(refers_to_volume(&map(pairs), &pool, &name), is_it, "{pairs:?}");
     }
     let mut device = map(VOLUME);
     set_volume(&mut device, &PoolName::new("q").unwrap(), &VolumeName::new("new").unwrap());

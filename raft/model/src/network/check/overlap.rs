@@ -28,8 +28,8 @@ pub(super) fn check_peers(state: &ClusterState, network: &Network) -> Outcome {
                 else {
                     continue;
                 };
-                let first = first.describe_for(network);
-                let second = second.describe_for(network);
+                let first = first.describe_to_users_of(network);
+                let second = second.describe_to_users_of(network);
                 let why = format!("a peering cannot connect {first} and {second}, which overlap: use another subnet");
                 return Err(invalid(network.gateway_key(subnet.addr().is_ipv4()), why));
             }

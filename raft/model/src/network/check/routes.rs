@@ -27,7 +27,7 @@ pub(super) fn check_no_overlap(state: &ClusterState, network: &Network) -> Outco
             other.subnets().chain(other_routes.iter().copied()).collect()
         };
         // The description omits the other network's name if the users of `network` must not learn it.
-        let describe_other = || other.describe_for(network);
+        let describe_other = || other.describe_to_users_of(network);
         if let Some(net) = routes.iter().find(|net| used_subnets.iter().any(|subnet| overlaps(net, subnet))) {
             return Err(invalid(routes_key(net), format!("{net} overlaps a subnet of {}", describe_other())));
         }

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use super::{Properties, check_fixed_addresses, routed, routes};
 use crate::device::{self, Device, Nic};
-use crate::instance::address::{Address, in_device};
+use crate::instance::address::{Address, fixed_addresses_in_device};
 use crate::instance::{Devices, Instance};
 use crate::keys::{bridge, nic};
 use crate::level::{LEVEL_9, LEVEL_10};
@@ -163,7 +163,7 @@ impl ClusterState {
     pub fn can_keep_fixed_address(&self, project: &ProjectName, device_config: &Properties, key: &str) -> bool {
         let single_key_config: Properties =
             device_config.get_key_value(key).map(|(k, v)| (k.clone(), v.clone())).into_iter().collect();
-        let Some(address) = in_device(&single_key_config).next() else { return true };
+        let Some(address) = fixed_addresses_in_device(&single_key_config).next() else { return true };
         if addresses_in_profiles(self).contains_key(&address) {
             return false;
         }
@@ -188,7 +188,7 @@ impl ClusterState {
 fn addresses_in_profiles(state: &ClusterState) -> BTreeMap<Address, Vec<&Profile>> {
     let mut profiles_by_address: BTreeMap<Address, Vec<&Profile>> = BTreeMap::new();
     for profile in state.profiles.values() {
-        for address in profile.devices.values().flat_map(in_device) {
+        for address in profile.devices.values().flat_map(fixed_addresses_in_device) {
             profiles_by_address.entry(address).or_default().push(profile);
         }
     }
@@ -204,7 +204,8 @@ fn is_used_by_other_instance(
     address: Address,
 ) -> bool {
     let profiles_with_address = profiles.get(&address).into_iter().flatten();
-    let profile_users = profiles_with_address.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
+    let profile_users =
+        profiles_with_address.flat_map(|profile| state.instances_using_profile(&profile.project, &profile.name));
     let mut other_instances =
         state.instances.with_address(address).chain(profile_users).filter(|other| other.id != instance.id);
     other_instances.any(|other| {
@@ -237,7 +238,9 @@ pub(crate) fn unusable_address_warnings(state: &ClusterState, instance: &Instanc
     let mut device_configs =
         instance.spec.devices.values().chain(profiles.flat_map(|profile| profile.devices.values()));
     // Most instances have no fixed IP address, so avoid expanding their devices.
-    if !device_configs.any(|device_config| in_device(device_config).any(|address| matches!(address, Address::Ip(_)))) {
+    if !device_configs
+        .any(|device_config| fixed_addresses_in_device(device_config).any(|address| matches!(address, Address::Ip(_))))
+    {
         return Vec::new();
     }
     let devices = state.expanded_devices(&instance.project, &instance.spec);

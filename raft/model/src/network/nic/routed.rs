@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use crate::device::Device;
 use crate::instance::Instance;
-use crate::instance::address::{Address, in_device};
+use crate::instance::address::{Address, fixed_addresses_in_device};
 use crate::keys::nic;
 use crate::network::{Network, NetworkKind, check};
 use crate::rejected::{Outcome, invalid};
@@ -57,9 +57,12 @@ fn routed_addresses(state: &ClusterState, instance: &Instance) -> Vec<(String, I
 /// Whether the address is routed to another instance.
 fn is_used_by_other_instance(state: &ClusterState, instance: &Instance, ip: IpAddr) -> bool {
     let address = Address::Ip(ip);
-    let profiles_with_address =
-        state.profiles.values().filter(|p| p.devices.values().flat_map(in_device).any(|a| a == address));
-    let profile_users = profiles_with_address.flat_map(|profile| state.profile_users(&profile.project, &profile.name));
+    let profiles_with_address = state
+        .profiles
+        .values()
+        .filter(|p| p.devices.values().flat_map(fixed_addresses_in_device).any(|a| a == address));
+    let profile_users =
+        profiles_with_address.flat_map(|profile| state.instances_using_profile(&profile.project, &profile.name));
     let mut other_instances =
         state.instances.with_address(address).chain(profile_users).filter(|other| other.id != instance.id);
     other_instances.any(|other| routed_addresses(state, other).iter().any(|(_, other_ip)| *other_ip == ip))

@@ -18,7 +18,8 @@ impl Check {
         }
         // A leader of an earlier release takes no snapshots at all if it cannot parse the schedule. `Schedule::since`
         // returns the lowest feature level that can parse it. The unit `S` (seconds) of a span needs level 9.
-        let needs_higher_level = matches!(self, Check::Schedule | Check::Times) && level < Schedule::since(value)
+        let needs_higher_level = matches!(self, Check::Schedule | Check::Times)
+            && level < Schedule::required_feature_level(value)
             || self == Check::Span && level < LEVEL_9 && value.contains('S');
         if needs_higher_level {
             Err("some members run a release that does not know this value: upgrade them first".into())

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_have_a_head() {
+    fn profiles_must_begin_with_a_version_and_a_policy() {
         let good = "2\ndenylist\nreject_force_umount\n[all]\nkexec_load errno 38\n";
         assert_eq!(parse_profile(good).as_deref(), Ok(good));
         assert_eq!(parse_profile("2\nallowlist errno 38").as_deref(), Ok("2\nallowlist errno 38\n"));

@@ -16,7 +16,7 @@ async fn run(bed: &Bed, repository: &Repository, day: usize) -> Result<(), Error
     repository.remove_orphans(|series| belongs_to(series, SERIES), |found| found != guid(day)).await
 }
 
-async fn guids(repository: &Repository, series: VolumeId) -> Vec<Guid> {
+async fn guids(repository: &Repository, series: VolumeId) -> Vec<StateGuid> {
     repository.list_backups(series).await.unwrap().iter().map(|saved| saved.guid).collect()
 }
 

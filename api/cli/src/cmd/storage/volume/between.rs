@@ -52,11 +52,11 @@ pub(super) async fn relocate(
     if let Some(instance_url) = volume.used_by.first() {
         bail!("{} is attached to {}: detach it first", volume.name, instance_url.trim_prefix("/1.0/"));
     }
-    let (target_client, pool) = target(context, &to, transfer_args)?;
-    // A `Direct` move uses the migration protocol, and requires that both servers are Basalt, or neither. Otherwise a
+    let (target_client, pool) = destination_client_and_pool(context, &to, transfer_args)?;
+    // A `BothOrNeitherBasalt` move uses the migration protocol, and requires that both servers are Basalt, or neither. Otherwise a
     // file system volume is transferred as a backup file.
     if volume.content_type == "filesystem"
-        && MoveDirection::detect(&from, &target_client).await? != MoveDirection::Direct
+        && MoveDirection::detect(&from, &target_client).await? != MoveDirection::BothOrNeitherBasalt
     {
         let transfer = FileTransfer {
             source_client: &from,
@@ -78,7 +78,11 @@ pub(super) async fn relocate(
 }
 
 /// Returns the client for the new volume, and its pool.
-fn target<'a>(context: &Context, to: &'a PoolVolume, transfer_args: &TransferArgs) -> Result<(Client, &'a str)> {
+fn destination_client_and_pool<'a>(
+    context: &Context,
+    to: &'a PoolVolume,
+    transfer_args: &TransferArgs,
+) -> Result<(Client, &'a str)> {
     let (target_client, pool) = remote_copy::resolve_remote(context, &to.pool)?;
     let target_client = target_client.with_target(transfer_args.destination_target.as_deref());
     match &transfer_args.target_project {
@@ -103,7 +107,7 @@ async fn copy_to_cluster(
     options: Source,
 ) -> Result<()> {
     let volume: Volume = from.get(path.clone()).await?;
-    let (target_client, pool) = target(context, to, transfer_args)?;
+    let (target_client, pool) = destination_client_and_pool(context, to, transfer_args)?;
     let mut config = volume.config;
     config.retain(|key, _| !key.starts_with(VOLATILE_PREFIX));
     let volume_only = options.volume_only;
@@ -111,7 +115,7 @@ async fn copy_to_cluster(
     let pool = pool.to_owned();
     let post = Post {
         name: name.clone(),
-        kind: super::CUSTOM.to_owned(),
+        kind: super::CUSTOM_VOLUME_TYPE.to_owned(),
         content_type: volume.content_type,
         description: volume.description,
         config,

@@ -7,7 +7,7 @@ use basalt_client::{Client, Path};
 use basalt_types::volume::{Post, Source, Volume};
 use clap::{Args, ValueEnum};
 
-use super::CUSTOM;
+use super::CUSTOM_VOLUME_TYPE;
 use crate::cmd::import::upload;
 use crate::context::Context;
 use crate::{edit, pairs, progress};
@@ -73,7 +73,7 @@ pub(super) async fn create(context: &Context, client: &Client, args: Create) -> 
     };
     let mut request = Post {
         name: args.name,
-        kind: CUSTOM.to_owned(),
+        kind: CUSTOM_VOLUME_TYPE.to_owned(),
         content_type,
         description: args.description.unwrap_or(stdin_fields.description),
         config: stdin_fields.config,

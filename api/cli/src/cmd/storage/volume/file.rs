@@ -81,14 +81,14 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
     let (location, command) = match command {
         Command::Push { mut paths, directories, attributes, location } => {
             let (target, pool) = paths.pop().zip(paths.pop()).context("the pool and the target are missing")?;
-            let client = location.client(client);
+            let client = location.client_for_member(client);
             let target = RemotePath::in_pool(&pool, &target);
             return Box::pin(file::push(context, &client, &paths, target, directories, attributes)).await;
         }
         Command::Pull { pool, mut paths, directories, dereference, snapshot, location } => {
             let target = paths.pop().unwrap_or_default();
             let sources = paths.iter().map(|path| snapshot.apply_to(RemotePath::in_pool(&pool, path))).collect();
-            let client = location.client(client);
+            let client = location.client_for_member(client);
             return Box::pin(file::pull(context, &client, sources, &target, directories, dereference.into())).await;
         }
         Command::Edit { pool, file, location } => {
@@ -105,12 +105,12 @@ pub(super) async fn run(context: &Context, client: &Client, command: Command) ->
             (location, file::Command::List { directory: RemotePath::in_pool(&pool, &directory), snapshot })
         }
     };
-    file::run(context, &location.client(client), command).await
+    file::run(context, &location.client_for_member(client), command).await
 }
 
 impl MemberArgs {
     /// Returns a client that addresses the member named by `--target`, which has the volume.
-    fn client(&self, client: &Client) -> Client {
+    fn client_for_member(&self, client: &Client) -> Client {
         client.with_target(self.target.as_deref())
     }
 }

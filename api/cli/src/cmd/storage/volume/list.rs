@@ -6,7 +6,7 @@ use basalt_types::volume::{State, Volume};
 use clap::Args;
 use serde::Serialize;
 
-use super::CUSTOM;
+use super::CUSTOM_VOLUME_TYPE;
 use crate::output::{self, Output};
 use crate::table::{Column, Table, select_columns};
 
@@ -77,7 +77,7 @@ async fn read_used_bytes(client: &Client, pool: &str, volume: &Volume) -> Result
     }
     let path = Path::volumes_of_kind(pool, &volume.kind).segment(&volume.name).segment("state");
     // Several members may have a custom volume of this name, so the parameter `target` selects the volume's owner.
-    let has_owner = volume.kind == CUSTOM && volume.location != NO_LOCATION;
+    let has_owner = volume.kind == CUSTOM_VOLUME_TYPE && volume.location != NO_LOCATION;
     let owner = if has_owner { Some(volume.location.as_str()) } else { None };
     let state: State =
         client.get(path.with_query("project", &volume.project).with_optional_query("target", owner)).await?;
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_and_columns_take_volumes_and_snapshots() {
+    fn filters_match_and_columns_render_volumes_and_snapshots() {
         let config = [("user.a".to_owned(), "b".to_owned())].into();
         let data = Volume { name: "data".into(), kind: "custom".into(), config, ..Volume::default() };
         for good in ["", "da", "name=data", "type=custom", "user.a=b"] {

@@ -61,7 +61,7 @@ impl ReceiveRequest {
             ));
         }
         let checksum = body.source.refresh.then(|| volatile::refresh_checksum(&body.config, &body.devices));
-        size::add_type_limits(&mut body.config, &body.instance_type)?;
+        size::add_instance_type_limits(&mut body.config, &body.instance_type)?;
         let project = call.project()?;
         let name = new_instance::choose_name(call, &project, &body.name)?;
         if existing_copy.is_none() && call.view.instance(&project, &name).is_some() {
@@ -83,7 +83,7 @@ impl ReceiveRequest {
         } else {
             body.architecture
         };
-        let target = new_instance::allowed_target(call, &project)?;
+        let target = new_instance::allowed_placement_target(call, &project)?;
         // Clients send the source instance's `volatile.uuid` only for a move or a refresh, and not for a plain copy.
         let is_move = !body.source.refresh && keys::instance::VOLATILE_UUID.text(&body.config).is_some();
         let import_options = import::ImportOptions {
@@ -168,7 +168,7 @@ impl ReceiveRequest {
         let mut warnings;
         let (id, refresh, command) = match existing_copy {
             Some(existing_copy) => {
-                delete::check_replaceable(call, existing_copy)?;
+                delete::check_not_protected_from_replacement(call, existing_copy)?;
                 let id = existing_copy.id;
                 let request_number = existing_copy.desired_run.request_number + 1;
                 for snapshot in &mut snapshots {
@@ -180,7 +180,7 @@ impl ReceiveRequest {
                     // decides about the instance's disks.
                     shared_volumes::detach_host_paths(&call.view, &mut instance.clone(), &mut snapshots);
                 }
-                address::keep_own_addresses(
+                address::drop_source_addresses_keeping_own(
                     &mut instance.spec.devices,
                     &self.config.devices,
                     &existing_copy.spec.devices,
@@ -312,7 +312,7 @@ impl receive::ReceiveRequest for ReceiveRequest {
             }
             None => {
                 // Wait until the instance is created from the content, and delete it if the transfer or creation fails.
-                wait::backup::unpacked_or_delete(&call.tasks, id, delivery, handle).await?;
+                wait::backup::imported_or_delete(&call.tasks, id, delivery, handle).await?;
                 "instance-created"
             }
         };

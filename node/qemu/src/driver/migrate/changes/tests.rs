@@ -153,7 +153,7 @@ fn blocks(numbers: &[u32]) -> Blocks {
 #[tokio::test]
 async fn what_is_written_during_a_copy_is_in_the_next_one() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT_DEVICE_NAME.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1, 2]), writes: blocks(&[2, 3]), ..Fake::default() });
     let work = async {
         changes.copy_dirty_blocks(Some(7)).await.unwrap().unwrap();
@@ -171,7 +171,7 @@ async fn what_is_written_during_a_copy_is_in_the_next_one() {
 #[tokio::test]
 async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT_DEVICE_NAME.into() };
     let fake = Mutex::new(Fake { changed: blocks(&[1]), fails: Some("no route"), ..Fake::default() });
     let work = async {
         assert_eq!(changes.copy_dirty_blocks(None).await.unwrap(), Err("no route".to_owned()));
@@ -194,7 +194,7 @@ async fn a_copy_that_fails_or_is_given_up_loses_nothing() {
 #[tokio::test]
 async fn nothing_of_a_move_stays_in_qemu() {
     let directory = tempfile::tempdir().unwrap();
-    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: directory.path().join("qmp.sock"), device: ROOT_DEVICE_NAME.into() };
     let path = directory.path().join("root.img");
     std::fs::write(&path, "").unwrap();
     let name = "root".into();
@@ -238,7 +238,7 @@ async fn nothing_of_a_move_stays_in_qemu() {
 
 #[test]
 fn each_disk_has_names_of_its_own_that_qemu_accepts() {
-    let devices = [ROOT, "data", "home", &"long".repeat(10), &"x".repeat(25)];
+    let devices = [ROOT_DEVICE_NAME, "data", "home", &"long".repeat(10), &"x".repeat(25)];
     let disks = devices.map(|device| IncrementalCopy { qmp_socket: PathBuf::new(), device: device.to_owned() });
     let names = disks.iter().flat_map(|disk| [disk.target_node(), disk.second_node(), name_in_guest(&disk.device)]);
     let names: BTreeSet<String> = names.collect();

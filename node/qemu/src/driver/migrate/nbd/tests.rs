@@ -11,7 +11,7 @@ use super::*;
 use crate::driver::CONNECT_TIMEOUT;
 use crate::driver::migrate::changes::{IncrementalCopy, SecondNodeSource, read_only_twin};
 use crate::driver::migrate::receive::connect_disks;
-use crate::driver::migrate::{DIRTY_BITMAP_NAME, DISK_READY_BYTE, POLL_INTERVAL, ROOT, spawn_relay};
+use crate::driver::migrate::{DIRTY_BITMAP_NAME, DISK_READY_BYTE, POLL_INTERVAL, ROOT_DEVICE_NAME, spawn_relay};
 use crate::hardware::Drive;
 use crate::qmp::{BlockDirtyBitmapAdd, BlockExportAdd, NbdServerStart, Qmp};
 
@@ -69,7 +69,7 @@ async fn export(disk: &Drive) {
     };
     let addr = json!({ "type": "unix", "data": { "path": disk.path.with_extension("nbd") } });
     qmp.run(&NbdServerStart { addr }).await.unwrap();
-    let export = json!({ "type": "nbd", "id": ROOT, "node-name": disk.id(), "name": ROOT, "writable": true });
+    let export = json!({ "type": "nbd", "id": ROOT_DEVICE_NAME, "node-name": disk.id(), "name": ROOT_DEVICE_NAME, "writable": true });
     qmp.run(&BlockExportAdd { export }).await.unwrap();
     qmp.run(&BlockDirtyBitmapAdd { node: disk.id(), name: DIRTY_BITMAP_NAME }).await.unwrap();
 }
@@ -79,11 +79,13 @@ async fn migrate(source: &Drive, target: &Drive) {
     let socket = source.path.with_extension("line");
     let (mut ours, theirs) = tokio::io::duplex(COPY_BUFFER_BYTES);
     ours.write_u8(DISK_READY_BYTE).await.unwrap();
-    let _target =
-        spawn("target", connect_disks(target.path.with_extension("nbd"), vec![(ROOT.into(), Box::new(theirs))]));
+    let _target = spawn(
+        "target",
+        connect_disks(target.path.with_extension("nbd"), vec![(ROOT_DEVICE_NAME.into(), Box::new(theirs))]),
+    );
     let listener = UnixListener::bind(&socket).unwrap();
     let read = read_only_twin(source);
-    let changes = IncrementalCopy { qmp_socket: source.path.with_extension("qmp"), device: ROOT.into() };
+    let changes = IncrementalCopy { qmp_socket: source.path.with_extension("qmp"), device: ROOT_DEVICE_NAME.into() };
     let file = SecondNodeSource::File(read.open().unwrap());
     let accepted = async { spawn_relay("source", listener.accept().await.unwrap().0, Box::new(ours)) };
     let (connected, _source) = tokio::join!(changes.connect(&socket, &read, &file), accepted);
@@ -95,7 +97,7 @@ async fn migrate(source: &Drive, target: &Drive) {
         (&["write -P 0 300M 8M", "write -P 0 3M 1M"], 5),
         (&["discard 4k 1023M", "write -P 4 500M 1M", "write -P 5 1000M 512"], 1),
     ];
-    let guest = format!("nbd+unix:///{ROOT}?socket={}", source.path.with_extension("nbd").display());
+    let guest = format!("nbd+unix:///{ROOT_DEVICE_NAME}?socket={}", source.path.with_extension("nbd").display());
     let [here, there] = [source, target].map(|disk| disk.path.to_str().unwrap());
     for (commands, held) in rounds {
         let arguments = commands.iter().flat_map(|command| ["-c", command]).chain(["-f", "raw", "-d", "unmap", &guest]);

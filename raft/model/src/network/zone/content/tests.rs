@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::super::entry::Entry;
-use super::super::{FEATURE, FORWARD_KEY, REVERSE4_KEY, REVERSE6_KEY, Record};
+use super::super::{FORWARD_KEY, OWN_ZONES_KEY, REVERSE4_KEY, REVERSE6_KEY, Record};
 use super::*;
 use crate::network::NicAddress;
 use crate::testing::map;
@@ -66,7 +66,7 @@ fn shown(state: &ClusterState, name: &str, seen: &ObservedAddresses) -> Vec<Stri
 fn lab() -> ClusterState {
     let mut state = ClusterState::default();
     for (name, zones) in [("default", "false"), ("dev", "true"), ("plain", "false")] {
-        let project = json!({"name": name, "description": "", "config": {FEATURE.name(): zones}, "created_at": 1, "generation": 1});
+        let project = json!({"name": name, "description": "", "config": {OWN_ZONES_KEY.name(): zones}, "created_at": 1, "generation": 1});
         state.projects.insert(ProjectName::new(name).unwrap(), serde_json::from_value(project).unwrap());
     }
     zone(&mut state, LAB, "default", &[("dns.nameservers", "NS1.example.org.")]);

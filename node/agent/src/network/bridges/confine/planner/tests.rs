@@ -4,7 +4,7 @@ use basalt_model::instance::{Intent, Move, MovePlan, Placement};
 use basalt_model::level::LEVEL_11;
 use basalt_model::network::{Network, NetworkKind, NicAddress};
 use basalt_model::project::Project;
-use basalt_model::target::Target;
+use basalt_model::target::PlacementTarget;
 use basalt_model::testing::{self, map};
 use basalt_model::{ClusterState, Epoch, Version};
 use rand::rngs::StdRng;
@@ -119,7 +119,7 @@ fn an_arriving_guest_is_confined_as_in_the_plan_of_its_move() {
     assert!(plan(&mut planner, &state).groups.is_empty());
     let mut instance = state.instances.get(&id(1)).unwrap().clone();
     let planned = MovePlan {
-        placement_target: Target::Any,
+        placement_target: PlacementTarget::Any,
         project: ProjectName::new("b").unwrap(),
         name: instance.name.clone(),
         spec: instance.spec.clone(),
