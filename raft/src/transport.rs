@@ -61,8 +61,8 @@ pub(crate) enum Purpose {
 }
 
 /// A follower's answer to an append request, in the form that is sent over the network: how far the follower's log has
-/// advanced, or its refusal. Unlike the engine's own result type, the answer has no hint of where two logs diverge, so
-/// the leader finds that point by binary search.
+/// advanced, or its refusal. A refusal does not say where the two logs diverge, so the leader finds that point by
+/// binary search.
 pub(crate) type Progress = openraft::raft::StreamAppendResult<crate::types::TypeConfig>;
 
 /// Maximum number of unanswered messages on one connection. The follower's queue of requests has the same capacity.

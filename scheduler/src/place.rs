@@ -1,5 +1,5 @@
 //! Chooses a member for one placement request, or for all instances awaiting placement. A [`Request`] describes what an
-//! instance needs from its member. Its placement target (`Target`) limits the choice to one member or to one cluster
+//! instance needs from its member. Its placement target limits the choice to one member or to one cluster
 //! group, or allows any member.
 
 use basalt_model::instance::{Instance, Origin, Placement};

@@ -214,8 +214,8 @@ impl Route {
         self.with_response(ResponseKind::Done)
     }
 
-    /// Creates an object before responding.
-    pub(crate) fn creates_object(self) -> Self {
+    /// Responds with 201 and the URL of the object that the request has created or renamed.
+    pub(crate) fn returns_created(self) -> Self {
         self.with_response(ResponseKind::Created)
     }
 

@@ -48,7 +48,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .takes_json::<wire::TlsPost>()
         .returns::<AddToken>()
-        .creates_object(),
+        .returns_created(),
         Route::get(
             "/permissions",
             Access::Trusted,
@@ -131,7 +131,7 @@ fn group_routes() -> Vec<Route> {
         Route::get("/groups", Access::Trusted, Need::Nothing, list, "Groups of identities.").lists::<wire::Group>(),
         Route::post("/groups", Access::Unrestricted, Need::ManageTenants, create, "Creates a group.")
             .takes_json::<wire::Group>()
-            .creates_object(),
+            .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A group of identities.")
             .returns_editable::<wire::Group>(),
         Route::put(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, put, "Replaces the permissions of a group.")
@@ -143,7 +143,7 @@ fn group_routes() -> Vec<Route> {
             .edits_object(),
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, rename, "Renames a group.")
             .takes_json::<Rename>()
-            .creates_object(),
+            .returns_created(),
         Route::delete(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, delete, "Deletes a group.")
             .returns_nothing(),
     ]
@@ -170,7 +170,7 @@ fn provider_group_routes() -> Vec<Route> {
             "Maps a group of the identity provider to groups.",
         )
         .takes_json::<wire::ProviderGroup>()
-        .creates_object(),
+        .returns_created(),
         Route::get(OBJECT_PATH, Access::Unrestricted, Need::ViewCluster, get, "A mapping.")
             .returns_editable::<wire::ProviderGroup>(),
         Route::put(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, put, "Replaces the groups of a mapping.")
@@ -181,7 +181,7 @@ fn provider_group_routes() -> Vec<Route> {
             .edits_object(),
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a mapping.")
             .takes_json::<Rename>()
-            .creates_object(),
+            .returns_created(),
         Route::delete(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, delete, "Deletes a mapping.")
             .returns_nothing(),
     ]

@@ -30,7 +30,7 @@ fn target_routes() -> Vec<Route> {
         )
         .with_target_member_parameter()
         .takes_json::<wire::Post>()
-        .creates_object(),
+        .returns_created(),
         Route::get("/{name}", Access::Unrestricted, Need::ViewCluster, get, "A backup target.")
             .returns_editable::<wire::BackupTarget>(),
         Route::put(

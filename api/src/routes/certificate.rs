@@ -23,7 +23,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Adds a trusted certificate, or creates a token for adding one.",
         )
         .takes_json::<wire::Post>()
-        .creates_object()
+        .returns_created()
         .starts_operation(),
         // A client whose rights are limited to projects can see and renew only its own certificate.
         Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A certificate.")

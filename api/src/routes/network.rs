@@ -30,7 +30,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/networks", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a network.")
             .with_target_member_parameter()
             .takes_json::<wire::Post>()
-            .creates_object(),
+            .returns_created(),
         Route::get("/1.0/networks/{name}", Access::Trusted, Need::View, get, "A network.")
             .with_target_member_parameter()
             .returns_editable::<wire::Network>(),
@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .edits_object(),
         Route::post("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a network.")
             .takes_json::<wire::Rename>()
-            .creates_object(),
+            .returns_created(),
         Route::delete("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a network.")
             .returns_nothing(),
         Route::get(

@@ -21,7 +21,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/storage-pools", Access::Unrestricted, Need::EditCluster, create, "Creates a storage pool.")
             .with_target_member_parameter()
             .takes_json::<wire::Post>()
-            .creates_object(),
+            .returns_created(),
         Route::get("/1.0/storage-pools/{name}", Access::Trusted, Need::View, get, "A storage pool.")
             .with_target_member_parameter()
             .returns_editable::<wire::Pool>(),

@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .in_project()
         .takes_json::<wire::Profile>()
-        .creates_object(),
+        .returns_created(),
         Route::get("/1.0/profiles/{name}", Access::Trusted, Need::View, get, "A profile.")
             .in_project()
             .returns_editable::<wire::Profile>(),
@@ -57,7 +57,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .in_project()
         .takes_json::<Rename>()
-        .creates_object(),
+        .returns_created(),
         Route::delete(
             "/1.0/profiles/{name}",
             Access::ProjectWithOwn(ProjectFeature::Profiles),

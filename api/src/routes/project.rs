@@ -19,7 +19,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Project>(),
         Route::post("/1.0/projects", Access::Unrestricted, Need::ManageTenants, create, "Creates a project.")
             .takes_json::<wire::Project>()
-            .creates_object(),
+            .returns_created(),
         Route::get("/1.0/projects/{name}", Access::Trusted, Need::View, get, "A project.")
             .returns_editable::<wire::Project>(),
         Route::put("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, put, "Replaces a project.")

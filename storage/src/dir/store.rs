@@ -369,7 +369,6 @@ impl DirStoreInner {
 
 fn found_volume(id: VolumeId, stamp: Option<VolumeStamp>) -> FoundVolume {
     let epoch = stamp.map_or(Epoch(0), |stamp| stamp.epoch);
-    // `Owner` is not a member here. It says whether this is a storage volume or the root disk of an instance.
     let belongs_to = match stamp {
         Some(stamp) if stamp.is_custom_volume => VolumePurpose::Custom,
         Some(_) | None => VolumePurpose::Instance(InstanceId(id.0)),

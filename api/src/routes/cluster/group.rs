@@ -15,7 +15,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Group>(),
         Route::post("/1.0/cluster/groups", Access::Unrestricted, Need::EditCluster, create, "Creates a group.")
             .takes_json::<wire::Group>()
-            .creates_object(),
+            .returns_created(),
         Route::get("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::ViewCluster, get, "A group.")
             .returns_editable::<wire::Group>(),
         Route::put("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces a group.")
@@ -29,7 +29,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, rename, "Renames a group.")
             .takes_json::<Rename>()
             // A rename responds like a creation: with status 201 and the new URL.
-            .creates_object(),
+            .returns_created(),
         Route::delete(
             "/1.0/cluster/groups/{name}",
             Access::Unrestricted,

@@ -46,7 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a member.")
             .takes_json::<wire::MemberName>()
             // A rename responds like a creation: 201, with the new URL in `Location`.
-            .creates_object(),
+            .returns_created(),
         Route::delete(
             OBJECT_PATH,
             Access::Unrestricted,

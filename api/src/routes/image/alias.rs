@@ -23,7 +23,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates an alias.",
         )
         .takes_json::<wire::Alias>()
-        .creates_object(),
+        .returns_created(),
         Route::get("/1.0/images/aliases/{name}", Access::Public, Need::Nothing, get, "An alias.")
             .returns_editable::<wire::Alias>(),
         Route::put(
@@ -54,7 +54,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Renames an alias.",
         )
         .takes_json::<Rename>()
-        .creates_object(),
+        .returns_created(),
         Route::delete(
             "/1.0/images/aliases/{name}",
             Access::ProjectWithOwn(ProjectFeature::Images),

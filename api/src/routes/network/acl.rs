@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates an access control list.",
         )
         .takes_json::<wire::Acl>()
-        .creates_object(),
+        .returns_created(),
         Route::get("/1.0/network-acls/{name}", Access::Trusted, Need::View, get, "An access control list.")
             .returns_editable::<wire::Acl>(),
         Route::put(
@@ -55,7 +55,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Renames an unused list.",
         )
         .takes_json::<Rename>()
-        .creates_object(),
+        .returns_created(),
         Route::delete(
             "/1.0/network-acls/{name}",
             Access::ProjectWithOwn(ProjectFeature::Networks),

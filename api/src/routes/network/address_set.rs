@@ -17,7 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::AddressSet>(),
         Route::post("/1.0/network-address-sets", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates an address set.")
             .takes_json::<wire::AddressSet>()
-            .creates_object(),
+            .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "An address set.")
             .returns_editable::<wire::AddressSet>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.")
@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .edits_object(),
         Route::post(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a set that no rule references.")
             .takes_json::<Rename>()
-            .creates_object(),
+            .returns_created(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a set that no rule references.")
             .returns_nothing(),
     ]

@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates a load balancer.",
         )
         .takes_json::<wire::Balancer>()
-        .creates_object(),
+        .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A load balancer.")
             .returns_editable::<wire::Balancer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a load balancer.")

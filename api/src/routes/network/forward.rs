@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Forward>(),
         Route::post("/1.0/networks/{name}/forwards", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a forward.")
             .takes_json::<wire::Forward>()
-            .creates_object(),
+            .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a forward.")
             .takes_json::<wire::ForwardPut>()

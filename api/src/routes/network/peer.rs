@@ -24,7 +24,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates one side of a peering.",
         )
         .takes_json::<wire::Peer>()
-        .creates_object(),
+        .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "One side of a peering.")
             .returns_editable::<wire::Peer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces one side of a peering.")

@@ -17,7 +17,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .lists::<wire::Zone>(),
         Route::post("/1.0/network-zones", Access::Unrestricted, Need::EditCluster, create, "Creates a network zone.")
             .takes_json::<wire::Zone>()
-            .creates_object(),
+            .returns_created(),
         Route::get("/1.0/network-zones/{zone}", Access::Trusted, Need::View, get, "A network zone.")
             .returns_editable::<wire::Zone>(),
         Route::put("/1.0/network-zones/{zone}", Access::Unrestricted, Need::EditCluster, put, "Replaces a zone.")

@@ -67,7 +67,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Renames a volume, or moves it to another pool, project, member or server.",
         )
         .takes_json::<wire::Change>()
-        .creates_object()
+        .returns_created()
         .starts_operation(),
         Route::delete(
             "/{kind}/{volume}",

@@ -7,8 +7,9 @@
 //! In a `Request`, `destination_volume` is the id of the copy, `receiver_states` lists the states (snapshots) that the
 //! receiver has, `replaced_states` those of a copy that is being replaced, and `can_describe_content` says whether it
 //! can describe existing content by checksums. `snapshots` has the snapshots to send, each with its id here and its id
-//! at the receiver. A round snapshot is a snapshot that `prepare_round` has recorded. An export is *recalled* when it
-//! must end early, for example because another operation waits for the volume.
+//! at the receiver. `content_snapshot` names a snapshot that becomes the copy's current content; without one, the
+//! volume's current content is sent. A round snapshot is a snapshot that `prepare_round` has recorded. An export is
+//! *recalled* when it must end early, for example because another operation waits for the volume.
 
 mod round;
 
@@ -162,19 +163,22 @@ impl Exporter {
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(volume_lock);
+        // Standby copies are updated periodically, so the pool may keep the files of this snapshot after its removal, and
+        // copy only the changed files for the next snapshot.
         let transfer_snapshot = match content_snapshot {
             None => self.sender.snapshot_if_written(&store, source, Recurrence::Periodic).await?,
             Some(_) => None,
         };
         let transfer_snapshot_id = transfer_snapshot.as_ref().map(|transfer_snapshot| transfer_snapshot.snapshot);
-        // Cache the checksums of the snapshot's files. The snapshot for the next transfer reuses these files, so that
-        // transfer has to read only the files that have changed.
+        // Cache the checksums of the files in the snapshot. The next transfer then has to read only the files that have
+        // changed.
         if let Some(snapshot) =
             transfer_snapshot_id.or(content_snapshot.filter(|id| RoundSnapshot::is_round_snapshot(*id)))
             && request.can_describe_content
         {
             store_checksums(open_state(&store, source, Point::Snapshot(snapshot)).await?).await;
         }
+        // If no snapshot of the current content was taken above, the policy tells the session whether to take one.
         let snapshot_policy = match transfer_snapshot_id {
             Some(snapshot) => SnapshotPolicy::Taken(snapshot),
             None if has_instant_clones => SnapshotPolicy::Always,

@@ -64,7 +64,7 @@ fn classify(text: &str) -> Cause {
 
 #[cfg(test)]
 mod tests {
-    use crate::reason::{Cause, Reason};
+    use crate::reason::{Cause, Problem, Reason};
 
     #[test]
     fn the_texts_of_version_0_1_0_have_their_causes() {
@@ -83,7 +83,7 @@ mod tests {
         let text =
             "no member can take instance web: n1: not enough memory: 0 B free of 2 GiB, 1 GiB needed; n2: offline";
         let reason = Reason::from(text);
-        assert_eq!(reason.filter(|_| true).unwrap().to_string(), text);
+        assert_eq!(Problem::join(&reason.problems()), text);
         let hidden = "no member can take instance web: n1: not enough memory; n2: offline";
         assert_eq!(reason.text_without_capacity_figures(), hidden);
     }

@@ -21,7 +21,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Creates a record.",
         )
         .takes_json::<wire::Record>()
-        .creates_object(),
+        .returns_created(),
         Route::get("/1.0/network-zones/{zone}/records/{name}", Access::Trusted, Need::View, get, "A record.")
             .returns_editable::<wire::Record>(),
         Route::put(

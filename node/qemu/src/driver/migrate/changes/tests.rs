@@ -107,7 +107,7 @@ impl Fake {
 
     fn show(&self, status: &str) -> Value {
         let mut job = json!({ "id": TARGET_ROOT_NODE, "type": "backup", "status": status });
-        if let Some(why) = self.fails.filter(|_| status == "concluded") {
+        if status == "concluded" && let Some(why) = self.fails {
             job["error"] = why.into();
         }
         job
