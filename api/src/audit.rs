@@ -78,8 +78,7 @@ impl Recorder {
         for route in table {
             let verb = route.description.verb;
             let need = route.rules.need;
-            // `View` and `ViewCluster` are the rights to read. A POST that needs only one of them, for example to compute a
-            // plan, is not a change.
+            // A POST that needs only a right to read, for example to compute a plan, is not a change.
             let is_change = verb != Verb::Get && !matches!(need, Need::View | Need::ViewCluster);
             let facts = RouteFacts {
                 // Reading is recorded too if it needs access to a guest's console or data, or the right to change the

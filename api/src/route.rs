@@ -1,9 +1,9 @@
 //! Entry of the route table: everything about a path and verb, declared next to its handler.
 //!
 //! ```text
-//!  Route::put("/1.0/things/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces a thing.").takes::<thing::Put>()
-//!               |                     |                            |     |                             |
-//!               +--> router <---------|----------------------------'     '--> OpenAPI document <-------'
+//!  Route::put("/1.0/things/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces it.").takes::<Put>()
+//!               |                     |                                       |    |                          |
+//!               +--> router <---------|---------------------------------------'    '--> OpenAPI document <----'
 //!                                     '--> authorisation, and the test that tries every route as every caller
 //! ```
 //! Every route must declare the kinds of callers that may use it ([`Access`]) and the right that they need ([`Need`]).

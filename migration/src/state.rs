@@ -39,7 +39,7 @@ pub struct GuardedGuests {
     pub(super) is_managing_instances: AtomicBool,
 }
 
-/// The connections that the target has opened for one live migration, by their purpose (`ConnectionPurpose`).
+/// The connections that the target has opened for one live migration.
 pub(super) type MigrationConnections = BTreeMap<ConnectionPurpose, Box<dyn ByteStream>>;
 
 /// Outgoing live migrations for which the target has not opened all connections yet.

@@ -45,7 +45,7 @@ pub use read::{gateways, read_logical_topology};
 
 use crate::nb::Rows;
 
-/// The desired rows for `facts`, tagged as belonging to the cluster with the id `cluster_id`.
+/// The desired rows for `facts`, tagged as belonging to the given cluster.
 pub fn desired_rows(cluster_id: Uuid, facts: &LogicalTopology) -> Rows {
     let mut rows = Rows::new(cluster_id);
     for net in &facts.networks {

@@ -281,8 +281,7 @@ impl Switch {
             let select_index = operations.len() + 1;
             operations.extend(plan::increment_next_cfg(&tables)?);
             attempts += 1;
-            // `link_number` is the number of the database connection that the tables came from. The change was planned
-            // from these tables, so it is sent only over that connection.
+            // The change was planned from these tables, so it is sent only over the connection that they came from.
             match self.session.transact_on_link(tables.link_number(), operations).await {
                 Ok(results) => return Ok(Some(next_cfg_of(&results, select_index))),
                 // Another client has written a conflicting change. The server sends the update with that change before

@@ -47,7 +47,7 @@ struct State {
 
 #[derive(Debug)]
 struct Volume {
-    /// Whether the volume is the root of an instance, or a storage volume. The type `VolumePurpose` does not name a member.
+    /// Whether the volume is the root of an instance, or a storage volume.
     belongs_to: VolumePurpose,
     epoch: Epoch,
     /// Oldest first, each with the `StateGuid` that identifies its content in all copies.

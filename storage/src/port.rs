@@ -194,8 +194,7 @@ pub trait Snapshots: Send + Sync + Debug {
     /// Complete snapshots of the volume, oldest first. Empty for a missing volume.
     async fn list(&self, id: VolumeId) -> Result<Vec<SnapshotId>, Error>;
 
-    /// Like [`list`](Self::list), with the [`StateGuid`] of each snapshot: the identity of its content, which all its copies
-    /// keep.
+    /// Like [`list`](Self::list), with the [`StateGuid`] of each snapshot.
     async fn guids(&self, id: VolumeId) -> Result<Vec<(SnapshotId, StateGuid)>, Error> {
         Ok(self.list(id).await?.into_iter().map(|snapshot| (snapshot, snapshot.into())).collect())
     }

@@ -16,8 +16,8 @@ use crate::shift::IdMap;
 /// The directory in a volume that becomes `/`.
 pub const ROOTFS: &str = "rootfs";
 
-/// Returns a new size limit in bytes for a volume whose files, of `used_bytes`, exceed its limit. The result leaves 10%
-/// of free space, at least 16 MiB, because a guest cannot start on a full volume, and on Btrfs cannot delete files.
+/// Returns a new size limit in bytes for a volume whose files exceed its limit. The result leaves 10% of free space, at
+/// least 16 MiB, because a guest cannot start on a full volume, and on Btrfs cannot delete files.
 pub fn raised_size_limit(used_bytes: u64) -> u64 {
     used_bytes.saturating_add((used_bytes / 10).max(16 << 20)).next_multiple_of(1 << 20)
 }

@@ -1,5 +1,5 @@
-//! Raises and resolves the cluster warnings about this member's audit log. A separate task does this, so that the
-//! task that writes the log never waits for a quorum. A `WarningKey` is the key that identifies a warning.
+//! Raises and resolves the cluster warnings about this member's audit log. A separate task does this, so that the task
+//! that writes the log never waits for a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

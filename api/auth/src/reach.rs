@@ -7,8 +7,7 @@ use basalt_model::access::{AuthGroupName, Identity, IdentityId, Method, Need, Pe
 use basalt_service::identity::{all_identity_ids, display_name};
 use basalt_service::{Call, Error};
 
-/// Whether the caller may grant all of these permissions, and take them away. `Need::ManageTenants` is the right to manage
-/// restricted projects, with their groups and identities.
+/// Whether the caller may grant all of these permissions, and take them away.
 pub(crate) fn may_grant<'a>(call: &Call, permissions: impl IntoIterator<Item = &'a Permission>) -> bool {
     let rights = &call.caller.rights;
     let is_in_managed_project =

@@ -15,7 +15,6 @@ use crate::outcome::{self, ObjectResult};
 /// server.
 fn access_entry(call: &Call, id: IdentityId, project: &ProjectName) -> Option<Entry> {
     let rights = call.view.access.rights(&id, &*call.view, clock::now())?;
-    // `Need::ManageTenants` is the right to manage restricted projects, and their groups and identities.
     let is_server_staff = rights.has_on_server(Need::View) || rights.has_anywhere(Need::ManageTenants);
     if is_server_staff && !call.caller.has_full_access() && call.caller.id().as_ref() != Some(&id) {
         return None;

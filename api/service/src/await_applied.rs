@@ -100,8 +100,8 @@ impl Call {
         Ok(())
     }
 
-    /// Runs [`Self::check_members_can_change_firewall`] on all members before a change of a network or its forwards. OVN networks
-    /// are exempt, because the leader writes their changes to the northbound database.
+    /// Runs [`Self::check_members_can_change_firewall`] on all members before a change of a network or its forwards.
+    /// OVN networks are exempt, because the leader writes their changes to the northbound database.
     pub(crate) async fn check_members_can_apply_network_change(&self, network: &NetworkKey) -> Result<(), Error> {
         let is_on_hosts = self.view.networks.get(network).is_some_and(|network| network.kind != NetworkKind::Ovn);
         self.check_members_can_change_firewall(|_| is_on_hosts).await

@@ -37,8 +37,7 @@ fn to_wire(certificate: &Certificate) -> wire::Certificate {
 }
 
 /// Finds a certificate by its fingerprint or an unambiguous prefix of it. A caller that lacks the right `need` on the
-/// whole server finds only its own certificate. `Need::ViewCluster` is the right to read objects that belong to no project,
-/// and `Need::EditCluster` is the right to change them.
+/// whole server finds only its own certificate.
 fn find(call: &Call, fingerprint: &str, need: Need) -> Result<Certificate, Error> {
     let caller_certificate = call.caller.id().and_then(|id| identity::trusted_certificate(&call.view, &id));
     let is_visible = |c: &&Certificate| call.caller.rights.has_on_server(need) || caller_certificate == Some(*c);

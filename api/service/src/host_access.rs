@@ -14,8 +14,7 @@ use crate::identity::Identity;
 
 /// Whether the request can read or change what runs in a guest, and its caller is not an administrator.
 fn needs_check(caller: &Identity) -> bool {
-    // `GuestData` is the right to run programs and access files, `SnapshotsAndBackups` to create and restore snapshots and backups, and
-    // `Rebuild` to rebuild instances. An administrator is a caller with the right `EditCluster`.
+    // An administrator is a caller with the right `EditCluster`.
     let reaches_guest = matches!(
         caller.required_right,
         Need::Console | Need::GuestData | Need::SnapshotsAndBackups | Need::Rebuild | Need::Edit

@@ -44,7 +44,6 @@ async fn raise_warning(tasks: &TaskContext, volume: VolumeId, omission: &str) ->
     let view = tasks.view();
     let id = WarningId(volume.0);
     let volume = view.volume(volume).ok_or_else(|| Error::NotFound("Storage volume".into()))?;
-    // The `WarningKey` of a warning identifies what it is about.
     let cause = WarningKey {
         kind: Kind::IncompleteCopy,
         project: Some(volume.project().clone()),

@@ -73,8 +73,8 @@ impl HasGuestSecrets for wire::Full {
 
 impl Call {
     /// Returns an instance or a snapshot of a project as the caller may see it. Reading its secrets requires
-    /// `Need::GuestData`, the right to access the data of guests. The `filter` of a list request must be applied to the
-    /// redacted object, because a caller could otherwise guess a secret by testing which filters match.
+    /// `Need::GuestData`. The `filter` of a list request must be applied to the redacted object, because a caller could
+    /// otherwise guess a secret by testing which filters match.
     pub fn redact_guest_secrets<T: HasGuestSecrets>(&self, project: &ProjectName, mut object: T) -> T {
         if !self.caller.has_right(Need::GuestData, project) {
             object.blank_secrets();

@@ -2,8 +2,8 @@
 //! only the objects that it owns, or may manage or inspect.
 //!
 //! `Access::Trusted` admits all trusted clients, including restricted ones. `Access::Unrestricted` admits unrestricted
-//! clients and, on routes with `Need::ManageTenants`, clients that have this right in some projects. `Access::UnrestrictedOrToken`
-//! also admits untrusted callers that present a token.
+//! clients and, on routes with `Need::ManageTenants`, clients that have this right in some projects.
+//! `Access::UnrestrictedOrToken` also admits untrusted callers that present a token.
 
 mod credential;
 mod login;

@@ -1,7 +1,7 @@
 //! Routes for backup targets and the backups stored in them.
 //!
-//! `Access::Unrestricted` admits unrestricted clients, and `Access::Trusted` also restricted ones. `Access::ProjectWithOwn`
-//! admits a restricted client only if its project has its own volumes, instead of sharing those of the default project.
+//! `Access::ProjectWithOwn` admits a restricted client only if its project has its own volumes, instead of sharing
+//! those of the default project.
 
 use basalt_service::backup_target::{COLLECTION_URL, create, delete, find, get, list, patch, put, stored, verify};
 use basalt_types::backup_target as wire;

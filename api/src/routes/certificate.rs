@@ -1,8 +1,6 @@
-//! Routes for trusted certificates, and the tokens for adding one. `Need::ViewCluster` and `Need::EditCluster` are the rights
-//! to read and to change objects that belong to no project. Any authenticated identity satisfies `Need::Nothing`.
+//! Routes for trusted certificates, and the tokens for adding one. Any authenticated identity satisfies
+//! `Need::Nothing`.
 //!
-//! `Access` says which callers reach a handler: `Unrestricted` admits clients whose rights are not limited to projects,
-//! `Trusted` also admits restricted clients, and `UnrestrictedOrToken` is `Unrestricted` plus untrusted callers that have a token.
 //! `serialized_on_leader` runs the requests on the leader, one at a time, under the lock with the given name.
 
 use basalt_service::certificate::{create, delete, get, list, update};

@@ -10,9 +10,6 @@ use basalt_types::cluster::{Certificate, Cluster, Put, WebCertificate};
 use crate::call::HttpCall;
 use crate::route::{Access, Need, Route};
 
-/// Returns the routes. `Need::ViewCluster` is the right to read objects that belong to no project, and `Need::EditCluster` the
-/// right to change them. `served_on_unix_socket_without_cluster` also serves a route on the unix socket before this host is in a
-/// cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(

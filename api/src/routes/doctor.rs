@@ -27,8 +27,7 @@ const BUNDLE_PATH: &str = "/1.0/support-bundle";
 /// How long another member may take to check its host.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Returns the routes. `served_on_unix_socket_without_cluster` also serves a route on the unix socket before this host is in a cluster.
-/// `with_target_member_parameter` accepts the query parameter `target`, which limits the host checks to the member that it names.
+/// Returns the routes. The query parameter `target` limits the host checks to the member that it names.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(
@@ -41,8 +40,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .served_on_unix_socket_without_cluster()
         .with_target_member_parameter()
         .returns::<Checkup>(),
-        // Reading objects that belong to no project (`Need::ViewCluster`) is not enough, because the logs name clients and
-        // the objects of all projects. `Need::EditCluster` is the right to change such objects.
+        // `Need::ViewCluster` is not enough, because the logs name clients and the objects of all projects.
         Route::get(
             BUNDLE_PATH,
             Access::Unrestricted,

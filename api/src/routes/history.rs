@@ -1,6 +1,4 @@
 //! Routes for the past resource usage of instances, members and pools.
-//!
-//! `Access::Unrestricted` admits only unrestricted clients, and `Access::Trusted` also restricted ones.
 
 use basalt_types::history::History;
 use basalt_watch::history::{self, Range};

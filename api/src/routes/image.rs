@@ -1,8 +1,6 @@
 //! Routes for images.
 //!
-//! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
-//! `Access::Trusted` admits all trusted clients, including restricted ones. `Need::GuestData` is the right to read the
-//! data of guests, which includes exports.
+//! `Need::GuestData` also covers exports.
 
 pub(crate) mod alias;
 pub(crate) mod export;

@@ -1,5 +1,4 @@
-//! Instance moves in progress, whether a user or the cluster started them. The routes are open to clients that are
-//! restricted to some projects (`Access::Trusted`).
+//! Instance moves in progress, whether a user or the cluster started them.
 
 use basalt_model::instance::{Instance, Move};
 use basalt_service::moves::{COLLECTION_URL, delete, get, to_wire};

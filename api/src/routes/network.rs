@@ -1,7 +1,4 @@
 //! Routes for managed networks and for the objects that belong to them.
-//!
-//! `Access` says which kinds of clients may call a route. `Access::Trusted` admits all trusted clients, including
-//! restricted ones.
 
 mod acl;
 mod address_set;

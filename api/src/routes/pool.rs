@@ -1,9 +1,8 @@
 //! Routes of storage pools.
 //!
-//! A route has a path, the callers that it admits, the right that it needs, a handler and a summary. `Access::Trusted`
-//! admits all trusted clients, including restricted ones, and `Access::Unrestricted` only unrestricted clients. `with_target_member_parameter`
-//! declares the query parameter `target`, which names a member. The other methods declare the request and response for
-//! the OpenAPI description: `returns_editable` an object with an ETag, and `edits_object` a change with `If-Match`.
+//! A route has a path, the callers that it admits, the right that it needs, a handler and a summary. The chained
+//! methods declare the request and response for the OpenAPI description: `returns_editable` an object with an ETag, and
+//! `edits_object` a change with `If-Match`.
 
 pub(super) mod volume;
 

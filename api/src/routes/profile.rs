@@ -6,9 +6,8 @@ use basalt_types::profile as wire;
 
 use crate::route::{Access, Need, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. `Access::Trusted` admits all trusted clients. `Access::ProjectWithOwn` admits a client that is
-/// restricted to certain projects only if the project has its own profiles instead of sharing those of the default
-/// project.
+/// Returns the routes. `Access::ProjectWithOwn` admits a client that is restricted to certain projects only if the
+/// project has its own profiles instead of sharing those of the default project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/profiles", Access::Trusted, Need::View, list, "Profiles.")

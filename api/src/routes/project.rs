@@ -7,9 +7,8 @@ use basalt_types::project as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. `Access::Trusted` admits all trusted clients, including those that are restricted to certain
-/// projects. `Need::ManageTenants` is the right to manage restricted projects. With that need, `Access::Unrestricted` admits
-/// unrestricted clients, and also clients that have the right only in some projects.
+/// Returns the routes. With `Need::ManageTenants`, `Access::Unrestricted` admits unrestricted clients, and also clients
+/// that have the right only in some projects.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         // This route needs no rights: `incus remote add` fails without the list, and a new OpenID Connect user has no

@@ -1,5 +1,5 @@
 //! `/1.0/instance-watch` streams the list of instances and its changes. `/1.0/instance-plan` previews the placement of
-//! a new instance. Both are open to clients that are restricted to some projects (`Access::Trusted`).
+//! a new instance.
 
 use std::time::Duration;
 

@@ -32,8 +32,8 @@ pub(crate) enum Access {
     /// Unrestricted clients, and restricted ones whose project owns objects of this kind instead of sharing those of
     /// the default project.
     ProjectWithOwn(ProjectFeature),
-    /// Unrestricted clients. If the route needs `Need::ManageTenants`, the right to manage restricted projects, also clients
-    /// that have this right in some projects. The handler limits them to those projects.
+    /// Unrestricted clients. If the route needs `Need::ManageTenants`, also clients that have this right in some
+    /// projects. The handler limits them to those projects.
     Unrestricted,
     /// [`Access::Unrestricted`], and untrusted callers with a token, which the handler checks.
     UnrestrictedOrToken,

@@ -16,8 +16,8 @@
 //! Basalt's own transfer protocol, which replaces the streams on `fs`. Other servers ignore that field.
 //!
 //! **Invariants.** No field from the other side is trusted: the code that uses a name, number or size validates it, and
-//! messages have a size limit. **Failure.** Either side may end the copy at any time with a [`CopyResult`], or by closing
-//! `control`.
+//! messages have a size limit. **Failure.** Either side may end the copy at any time with a [`CopyResult`], or by
+//! closing `control`.
 //!
 //! **Not here.** Opening the connections, and reading or writing volumes.
 

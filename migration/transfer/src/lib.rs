@@ -10,12 +10,12 @@
 //! A session carries one transfer, over one connection after another if connections fail.
 //!
 //! Only data that the receiver does not have is sent. A state is a snapshot or the current content of a volume. States
-//! are identified by their [`StateGuid`](basalt_storage::Guid), which every copy keeps: a refresh (the update of an existing
-//! copy) sends the changes since the newest state that both ends have, and each snapshot is sent as the changes since
-//! the previous snapshot. Without a common state, and in pools where a snapshot is a full copy, the receiver describes
-//! its files by checksums. Both ends cache the checksums of their volumes, and only read what has changed. Pools of the
-//! same kind use their file system's native streams, such as those of `zfs send`. In a move between such pools, both
-//! ends keep the last state of each precopy round as the base for the next round.
+//! are identified by their [`StateGuid`](basalt_storage::StateGuid), which every copy keeps: a refresh (the update of
+//! an existing copy) sends the changes since the newest state that both ends have, and each snapshot is sent as the
+//! changes since the previous snapshot. Without a common state, and in pools where a snapshot is a full copy, the
+//! receiver describes its files by checksums. Both ends cache the checksums of their volumes, and only read what has
+//! changed. Pools of the same kind use their file system's native streams, such as those of `zfs send`. In a move
+//! between such pools, both ends keep the last state of each precopy round as the base for the next round.
 //!
 //! **Invariants.** No part of a volume is visible until all of it has arrived; a refresh never removes snapshots. Each
 //! chunk has a checksum, and a received chunk is never sent again. Each end buffers at most 16 MiB for the other.

@@ -1,6 +1,6 @@
-//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume. A `StateGuid`
-//! identifies a state, and is the same in all copies of that state. The base is the state against which the first
-//! changes are computed. A native stream is one in the file system's own format, as `zfs send` writes it.
+//! The messages that negotiate a volume transfer. A state is a snapshot or the current content of a volume. A
+//! `StateGuid` identifies a state, and is the same in all copies of that state. The base is the state against which the
+//! first changes are computed. A native stream is one in the file system's own format, as `zfs send` writes it.
 //!
 //! ```text
 //!  receiver  Request          the requested states, and those it already has

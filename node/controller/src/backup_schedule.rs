@@ -60,8 +60,7 @@ pub struct BackupSchedule {
     is_new_leader: bool,
     /// Backups that could not begin yet, each with the first minute in which it may have fallen due.
     postponed: BTreeMap<SeriesKey, u64>,
-    /// Publishes a warning message for each backup that has been postponed for too long. The messages are keyed by
-    /// [`WarningKey`], which identifies a warning by its kind and the object that it concerns.
+    /// Publishes a warning message for each backup that has been postponed for too long.
     overdue_warnings: watch::Sender<WarningMessages>,
 }
 

@@ -13,12 +13,10 @@
 //! **Failure.** Every decision carries a round: the leader's Raft term and a counter. If it is unknown whether a
 //! decision was applied, the lost members get no lease until the next round has begun, because from then on the
 //! decisions of the previous round are refused.
-//!
-//! In this file, `WarningKey` is the key that identifies a warning by its kind and its object.
 
 mod attempts;
 mod old_copies;
-// Warnings about stranded instances, which stay down on a lost member. `StrandedWarnings` maps each `WarningKey` to its message.
+// Warnings about stranded instances, which stay down on a lost member.
 mod stranded;
 mod takeovers;
 

@@ -1,5 +1,5 @@
-//! Finds the snapshot and backup schedules that cannot run, and the snapshots that have failed. The warnings about failed
-//! backups come from `basalt_model::decision::warning`.
+//! Finds the snapshot and backup schedules that cannot run, and the snapshots that have failed. The warnings about
+//! failed backups come from `basalt_model::decision::warning`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ struct ScheduledVolume<'a> {
     config: Config,
 }
 
-/// Returns the message of each warning, by its `WarningKey`: the kind of the problem and the affected object.
+/// Returns the message of each warning.
 pub(super) fn warnings_by_cause(view: &StateView, now: Timestamp) -> BTreeMap<WarningKey, String> {
     let mut problems = BTreeMap::new();
     let open_warnings = view.warnings.values().filter(|warning| warning.status != Status::Resolved);

@@ -1,7 +1,5 @@
 //! Chooses the members that keep standby copies. Warns about instances that have too few copies, and about members
 //! whose instances would not fit into the memory of the other members.
-//!
-//! In this module, a `WarningKey` is the identity of a warning: its kind, and the object that it is about.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

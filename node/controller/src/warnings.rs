@@ -1,5 +1,5 @@
-//! Keeps the recorded warnings in sync with the problems in the cluster. A warning is identified by its `WarningKey`. Each
-//! member raises the warnings about features that its own host lacks: see `node/src/announce.rs`.
+//! Keeps the recorded warnings in sync with the problems in the cluster. Each member raises the warnings about features
+//! that its own host lacks: see `node/src/announce.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

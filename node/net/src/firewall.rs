@@ -93,9 +93,9 @@ fn forwarding_rules(spec: &BridgeSpec) -> Vec<String> {
         ("ipv6", spec.ipv6.is_some(), spec.ipv6_routing, spec.ipv6_firewall),
     ];
     let mut rules = Vec::new();
-    // A bridge with a `span` extends to other members through VXLAN tunnels, which use the UDP port `VXLAN_PORT` and trust
-    // packets from the addresses of members. Source NAT gives the packets of guests such an address, so guests must not
-    // reach that port. This rule needs no list of members, so it also holds while that list is outdated or missing.
+    // A bridge with a `span` extends to other members through VXLAN tunnels, which use `VXLAN_PORT` and trust packets
+    // from the addresses of members. Source NAT gives the packets of guests such an address, so guests must not reach
+    // that port. This rule needs no list of members, so it also holds while that list is outdated or missing.
     if spec.span.is_some() || !source_nat_rules(spec).is_empty() {
         rules.push(format!("iifname \"{0}\" oifname != \"{0}\" udp dport {VXLAN_PORT} drop", spec.name));
     }

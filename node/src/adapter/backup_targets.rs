@@ -1,6 +1,6 @@
 //! Gives the API access to backup targets, and restores instances and volumes from them. A series consists of all
-//! backups of one volume on a backup target, and is identified by a `VolumeId`. A `StateGuid` identifies a backup within its
-//! series.
+//! backups of one volume on a backup target, and is identified by a `VolumeId`. A `StateGuid` identifies a backup
+//! within its series.
 //!
 //! The backup of an instance consists of a backup in the series of its root disk (the root series), and a backup with
 //! the same `StateGuid` for each attached storage volume. The latter are in series of their own, called volume series.
@@ -202,7 +202,8 @@ impl Port for NodeBackupTargets {
         let running_backups: Vec<StateGuid> =
             view.backup_series.values().filter_map(|record| record.running_backup_id.map(StateGuid::from)).collect();
         // An orphan is the backup of an attached volume whose instance backup is deleted. Older orphans are removed
-        // too, because they may have been kept as bases of the deleted backup. `StateGuid`s sort by their creation time.
+        // too, because they may have been kept as bases of the deleted backup. `StateGuid`s sort by their creation
+        // time.
         let is_obsolete = |guid: StateGuid| guid <= entry.guid && !running_backups.contains(&guid);
         repository
             .remove_orphans(|orphan_series| belongs_to(orphan_series, series), is_obsolete)

@@ -140,8 +140,7 @@ impl HostWarnings {
         }
     }
 
-    /// Returns the problems that this host has now, each with its message. A `WarningKey` identifies a warning: its kind,
-    /// and the API path of the affected object (`entity`).
+    /// Returns the problems that this host has now, each with its message.
     fn current_problems(
         &self,
         view: &StateView,

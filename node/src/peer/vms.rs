@@ -1,8 +1,8 @@
 //! The requests that the target of a VM's live migration sends to the source: for the VM's description and the record
-//! of its virtual hardware, and for the migration's connections. A `ConnectionPurpose` is the purpose of a connection, such as the
-//! memory or one disk. The description has the facts about the running VM from which the target recreates it. The
-//! hardware record has the virtual hardware that the VM keeps across restarts. An `OutgoingMigrationId` identifies a migration
-//! by its instance and by the epoch that the instance gets on the target.
+//! of its virtual hardware, and for the migration's connections. Each connection has one purpose, such as the memory or
+//! one disk. The description has the facts about the running VM from which the target recreates it. The hardware record
+//! has the virtual hardware that the VM keeps across restarts. An `OutgoingMigrationId` identifies a migration by its
+//! instance and by the epoch that the instance gets on the target.
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Requests to the owner of a volume: for its usage, and to take the snapshots for the next update (round) of its
-//! standby copies. `VOLUME_USAGE` and `STANDBY_SNAPSHOTS` are the path templates of these requests, and `path_of` fills in
-//! a template's parameters.
+//! standby copies. `VOLUME_USAGE` and `STANDBY_SNAPSHOTS` are the path templates of these requests, and `path_of` fills
+//! in a template's parameters.
 
 use std::sync::Arc;
 use std::time::Duration;

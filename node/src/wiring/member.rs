@@ -233,7 +233,8 @@ fn start_lease_tasks(services: &Services, agent: &Arc<Agent>) -> anyhow::Result<
         attempts: Attempts::default(),
         takeovers: Takeovers::new(tasks.events.clone(), FailoverMetrics::register(registry)?),
     };
-    // While the feature level is too low, `LevelGuardedFailover` makes the controller grant leases, but decide no failovers.
+    // While the feature level is too low, `LevelGuardedFailover` makes the controller grant leases, but decide no
+    // failovers.
     ControllerStarter { cluster: cluster.clone(), supervisor }.spawn("failover", LevelGuardedFailover(failover));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Reads logical networks from the replicated state into `LogicalTopology`, the input from which the northbound rows are
-//! generated.
+//! Reads logical networks from the replicated state into `LogicalTopology`, the input from which the northbound rows
+//! are generated.
 
 // Reads ACLs, address sets, forwards, load balancers and peerings.
 mod objects;

@@ -1,5 +1,5 @@
 //! Builds the packet that an instance's interface would send to an address, so that its path through a logical network
-//! can be traced. `LogicalTopology` describes all logical networks and their ports.
+//! can be traced.
 
 use std::net::IpAddr;
 

@@ -54,8 +54,7 @@ pub(crate) fn remove_private_keys(state: &mut ClusterState) {
     }
 }
 
-/// Adds a warning for each exposed key that is still in use. `problems` maps the kind and subject of each warning (its
-/// `WarningKey`) to its message.
+/// Adds a warning for each exposed key that is still in use. `problems` has the message of each warning.
 pub(crate) fn add_warnings(state: &ClusterState, problems: &mut BTreeMap<WarningKey, String>) {
     for (certificate, key) in &state.secrets.exposed_keys {
         if key.is_empty() || *key != key_identifier(state, *certificate) {

@@ -169,8 +169,8 @@ impl Member {
         addresses.into_iter().filter_map(|address| address.parse().ok())
     }
 
-    /// Returns the identity (`warning::WarningKey`) of the warning that the leader raises if it cannot connect to this
-    /// member, although the member's heartbeats arrive.
+    /// Returns the key of the warning that the leader raises if it cannot connect to this member, although the member's
+    /// heartbeats arrive.
     pub fn unreachable_warning_cause(&self) -> WarningKey {
         let entity = format!("/1.0/cluster/members/{}", self.name);
         WarningKey { kind: Kind::MissingHostFacility, project: None, entity, node: None }

@@ -40,7 +40,7 @@ impl Planner<'_> {
         } else if group.has_several_instances() {
             let (mut chooser, _requests) = TargetChooser::new(self.view, self.liveness, &group.instances);
             let planned_target = self.destinations.target_for(ordered_member, instance.id);
-            // `placement_request_for_move` builds the placement request for any member other than the instance's current one.
+            // The request is for any member other than the instance's current one.
             match placement_request_for_move(self.view, instance)
                 .and_then(|request| chooser.allocate_target(instance, &request, planned_target))
             {

@@ -34,7 +34,6 @@ pub(crate) trait Limits: Debug + Send + Sync {
     fn set_limit(&self, directory: &Path, bytes: Option<u64>) -> io::Result<()>;
 }
 
-// `DirStoreInner` is the state of an open directory pool.
 impl DirStoreInner {
     /// Applies the size limit to a volume under construction.
     pub(super) fn limit_new_volume(&self, directory: &Path, volume: &NewVolume) -> Result<(), Error> {

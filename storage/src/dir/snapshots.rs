@@ -1,9 +1,8 @@
 //! Snapshots in a dir pool. A snapshot is a copy of the volume's whole directory, or hard links to its qcow2 layers.
 //!
 //! A state is the content of a volume at one [`Point`]: now, or in a snapshot. It is layered if its disk is a chain of
-//! qcow2 files. A [`StateGuid`] identifies the content of a snapshot, and is the same in every copy. A [`Draft`] is a copy
-//! of a volume that is mostly made while its guests run, and that can then become a snapshot. `DirStoreInner` is the state that
-//! all clones of a [`DirStore`] share.
+//! qcow2 files. A [`StateGuid`] identifies the content of a snapshot, and is the same in every copy. A [`Draft`] is a
+//! copy of a volume that is mostly made while its guests run, and that can then become a snapshot.
 
 use std::io;
 use std::path::{Path, PathBuf};

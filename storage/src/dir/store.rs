@@ -1,7 +1,7 @@
 //! Opens a dir pool, and creates, finds, measures and removes its volumes.
 //!
-//! `DirStoreInner` is the state that all clones of a `DirStore` share; its methods do blocking I/O. To attach a volume is to
-//! make it ready for use, as a directory or as a disk. The disk of a layered volume is a chain of qcow2 layers.
+//! `DirStoreInner` is the state that all clones of a `DirStore` share; its methods do blocking I/O. To attach a volume
+//! is to make it ready for use, as a directory or as a disk. The disk of a layered volume is a chain of qcow2 layers.
 
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -327,7 +327,7 @@ impl DirStoreInner {
             self.image_path(fingerprint).try_exists().map_err(io_error)?.ok_or_else(missing_image_error)?;
             self.create_layers_on_image(temp, volume, fingerprint)?;
         } else {
-            // The copy leaves out the stamp files named in `STAMP_FILE_NAMES`. The closure ignores reports of progress.
+            // The closure ignores reports of progress.
             match trees.copy(&self.image_path(fingerprint), temp, &STAMP_FILE_NAMES, &mut |_| {}) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(missing_image_error()),
                 result => result.map_err(io_error)?,

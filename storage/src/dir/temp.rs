@@ -46,7 +46,7 @@ impl DirStore {
     }
 }
 
-// `DirStoreInner` is the state of a `DirStore`. The following methods perform blocking I/O.
+// The following methods perform blocking I/O.
 impl DirStoreInner {
     /// The path of a new entry in `tmp`.
     pub(super) fn temp_path(&self) -> PathBuf {

@@ -3,11 +3,11 @@
 //! is the size of a disk, which these tests do not need.
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
-//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id. `expect_root` unwraps a result and returns the volume's root directory.
+//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id`
+//! returns a new volume id.
 //!
-//! `create_source_volume` creates a volume with two snapshots, marked `a` and `b`, whose current content has `CURRENT_MARKER`.
-//! `check_snapshots` asserts that a volume has two snapshots with these markers. The last argument of
+//! `create_source_volume` creates a volume with two snapshots, marked `a` and `b`, whose current content has
+//! `CURRENT_MARKER`. `check_snapshots` asserts that a volume has two snapshots with these markers. The last argument of
 //! `new_container_volume` and `make_container_volume` is an optional size. `snapshot_id.into()` is the GUID that a
 //! snapshot gets when it is taken locally.
 

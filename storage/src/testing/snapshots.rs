@@ -6,7 +6,7 @@ use basalt_model::{Epoch, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 // `Subject` is the store under test. `id` returns a new volume id, `ok` unwraps a success, and `error_kind` returns the
-// kind of an expected error. `expect_root` unwraps the root directory of a volume that was attached successfully.
+// kind of an expected error.
 use super::{Subject, error_kind, expect_root, make_container_volume, new_volume_id, ok, open_root};
 use crate::{ErrorKind, Origin, Point, Root};
 

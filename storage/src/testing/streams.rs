@@ -1,10 +1,10 @@
 //! Conformance tests for [`crate::Streams`]: copies of volumes within a pool, and transfers between pools.
 //!
 //! `write_marker(root, "a")` sets a marker file to `a` and adds the file `only-a`. `read_marker` returns the marker and
-//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id` returns a
-//! new volume id. `expect_root` unwraps the root directory of a volume from a result. `send` returns one stream for each
-//! selected state of a volume, `receive` builds a volume from these streams, and `truncated` cuts off the end of the
-//! stream with the given index. A `Subject` is the store under test, with the features that it is expected to have.
+//! the names of these files. `ok` unwraps a result, `error_kind` returns the kind of an expected error, and `id`
+//! returns a new volume id. `send` returns one stream for each selected state of a volume, `receive` builds a volume
+//! from these streams, and `truncated` cuts off the end of the stream with the given index. A `Subject` is the store
+//! under test, with the features that it is expected to have.
 
 use std::path::Path;
 

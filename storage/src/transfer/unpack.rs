@@ -4,8 +4,8 @@
 //! changes its modification time and would inherit a default ACL or a set-gid bit.
 //!
 //! A `Keep` record names an entry that the receiver already has and that is unchanged. A `Patch` record changes parts
-//! of an existing file. A `Disk` record does the same for the volume's disk or ISO image, whose file names are in
-//! `DISK_AND_ISO_FILES`. `STAMPS` lists the files that identify this copy of the volume, which are never sent.
+//! of an existing file. A `Disk` record does the same for the volume's disk or ISO image. `STAMPS` lists the files that
+//! identify this copy of the volume, which are never sent.
 
 mod content;
 // Handles the records that refer to files which the receiver already has.

@@ -26,7 +26,6 @@ impl NewVolumeProperties {
     /// Returns all properties. The first two must be the volume's id and epoch, because the caller sets only these two
     /// on a dataset that holds nothing but snapshots of the volume.
     pub(super) fn properties(&self) -> Vec<argv::Property<'_>> {
-        // Root volumes and storage volumes both have their id in the property `VOLUME_ID`.
         let stamps: [argv::Property<'_>; 3] =
             [(VOLUME_ID, &self.volume), (EPOCH, &self.epoch), (VOLUME_KIND, self.volume_kind)];
         let limits = self.limits.iter().map(|(name, bytes)| (*name, bytes.as_str()));

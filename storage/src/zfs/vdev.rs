@@ -166,9 +166,9 @@ impl PoolStorage {
         zpool::read_zpool_name(disk).is_ok_and(|name| name.as_ref() == Some(&self.zpool))
     }
 
-    /// The udev link that [`Self::record_stable_disk_link`] has recorded, if it still leads to the pool's zpool. The disk is not
-    /// found by a search for its ZFS label, because clones of a disk have the same label, and guests can write labels
-    /// to their own disks.
+    /// The udev link that [`Self::record_stable_disk_link`] has recorded, if it still leads to the pool's zpool. The
+    /// disk is not found by a search for its ZFS label, because clones of a disk have the same label, and guests can
+    /// write labels to their own disks.
     pub(super) fn recorded_stable_disk_link(&self) -> Option<PathBuf> {
         let link = PathBuf::from(fs::read_to_string(self.stable_link_file()).ok()?);
         self.is_on(&link).then_some(link)

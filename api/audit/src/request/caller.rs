@@ -18,7 +18,6 @@ pub fn method_and_id(caller: &Identity) -> String {
 
 /// Whether the caller has rights beyond single projects, which makes it one of the hosting provider's staff.
 pub fn is_staff(caller: &Identity) -> bool {
-    // `Need::ManageTenants` is the right to manage restricted projects.
     caller.rights.has_on_server(Need::View) || caller.rights.has_anywhere(Need::ManageTenants)
 }
 

@@ -14,8 +14,7 @@ pub async fn get(call: Call) -> ObjectResult<wire::Current> {
     let view = &call.view;
     let rights = &call.caller.rights;
     let need_names = |needs: Needs| needs.iter().map(|need| need.as_str().to_owned()).collect();
-    // `Need::ManageTenants` is the right to manage restricted projects. If the caller has it on the server or in any project,
-    // it is listed among the server's needs.
+    // If the caller has `Need::ManageTenants` on the server or in any project, it is listed among the server's needs.
     let tenancy_need = Needs::from_iter(rights.has_anywhere(Need::ManageTenants).then_some(Need::ManageTenants));
     let visible_projects = view.projects.keys().filter(|project| rights.has_in_project(Need::View, project));
     let identity = super::to_wire(view, &id);

@@ -1,5 +1,5 @@
-//! Lets a local user change their own password and second factor. A local user is one whose credentials (`LocalCredentials`) the
-//! cluster stores itself. Each change requires the password, so a stolen login (browser session) is not enough.
+//! Lets a local user change their own password and second factor. A local user is one whose credentials the cluster
+//! stores itself. Each change requires the password, so a stolen login (browser session) is not enough.
 
 use basalt_model::access::IdentityId;
 use basalt_model::access::identity::LocalCredentials;

@@ -20,7 +20,6 @@ const RECOVERY_CODE_COUNT: usize = 10;
 pub(crate) fn is_required(view: &StateView, user: &IdentityId) -> bool {
     match keys::cluster::AUTH_REQUIRE_TOTP.of(&view.config) {
         "none" => false,
-        // `Need::ManageTenants` is the right to manage restricted projects and their identities.
         "admins" => {
             view.access.rights(user, &**view, clock::now()).is_some_and(|r| r.has_anywhere(Need::ManageTenants))
         }

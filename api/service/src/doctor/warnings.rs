@@ -37,7 +37,7 @@ fn check_and_remedy(kind: Kind) -> (&'static str, String) {
 }
 
 /// Returns the findings for the unresolved warnings. `answers` has each member's response to the request to check its
-/// own host. A `WarningKey` identifies a warning by its kind, member, project and the URL of its object (`entity`).
+/// own host.
 pub(crate) fn findings_from_open_warnings(
     state: &ClusterState,
     raft_status: &RaftStatus,

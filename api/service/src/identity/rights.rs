@@ -15,8 +15,8 @@ use crate::error::Error;
 
 impl Trust {
     /// Returns the scope in which `rights` grant `need`. `Need::Nothing` marks a route that requires no right. On such
-    /// a route, only administrators, who have `Need::EditCluster`, get `Trust::Full`; other callers get the projects that
-    /// they may view.
+    /// a route, only administrators, who have `Need::EditCluster`, get `Trust::Full`; other callers get the projects
+    /// that they may view.
     fn from_rights(rights: &Rights, need: Need, view: &StateView) -> Self {
         let (need_for_full_trust, need) =
             if need == Need::Nothing { (Need::EditCluster, Need::View) } else { (need, need) };

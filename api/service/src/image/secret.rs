@@ -47,7 +47,7 @@ impl Call {
             // A cached image was fetched from an image server for an instance, rather than imported by a user.
             || image.cached
             || !self.caller.is_trusted()
-            // `Need::GuestData` is the right to access the data of guests, including exports.
+            // `Need::GuestData` also covers exports.
             || self.caller.has_right(Need::GuestData, &image.project)
         {
             return Ok(());

@@ -1,8 +1,8 @@
 //! Moves of an instance to another member, pool or project, and copies to and from other servers.
 //!
-//! An instance's placement target ([`PlacementTarget`]) says where it may run: on any member, on a named member, or in a cluster
-//! group. A request sets it with `?target=`. In this file, "target" means the placement target, except in
-//! `target_member` and `target_epoch`, which are the destination of a move and the instance's epoch there.
+//! An instance's [`PlacementTarget`] says where it may run: on any member, on a named member, or in a cluster group. A
+//! request sets it with `?target=`. In this file, "target" means the placement target, except in `target_member` and
+//! `target_epoch`, which are the destination of a move and the instance's epoch there.
 
 mod downtime;
 pub mod plan;

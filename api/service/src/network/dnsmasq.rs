@@ -17,7 +17,6 @@ pub(super) async fn check(call: &Call, network: &Network) -> Result<(), Error> {
         return Ok(());
     }
     // Lines in `raw.dnsmasq` can name programs, and dnsmasq runs those even when it only checks the configuration.
-    // `Need::EditCluster` is the right to change objects that belong to no project.
     if !call.caller.rights.has_on_server(Need::EditCluster) {
         return Err(Error::Forbidden(format!(
             "{RAW_DNSMASQ} gives access to the host: ask an administrator to set it"

@@ -30,7 +30,7 @@ fn to_wire(call: &Call, zone: &Zone) -> wire::Zone {
 }
 
 /// Returns the configuration of a zone. The secrets of DNS peers (`peers.NAME.key`) are included only for callers that
-/// may set them. That takes `Need::EditCluster`, the right to change objects that belong to no project.
+/// may set them.
 fn visible_config(call: &Call, zone: &Zone) -> Map {
     let mut config = zone.config.clone();
     if !call.caller.rights.has_on_server(Need::EditCluster) {

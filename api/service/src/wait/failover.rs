@@ -99,7 +99,7 @@ fn failover_result(
 fn reported_refusal(view: &StateView, instance: &Instance) -> Option<String> {
     let project = Some(instance.project.clone());
     let entity = format!("/1.0/instances/{}", instance.name);
-    // The leader records its refusal as a warning. A warning's `WarningKey` is its kind and the object that it is about.
+    // The leader records its refusal as a warning.
     let cause = WarningKey { kind: Kind::Failover, project, entity, node: None };
     let warning = view.warnings.values().find(|warning| warning.cause == cause && warning.status != Status::Resolved);
     warning.map(|warning| warning.message.clone())

@@ -12,8 +12,8 @@ use crate::route::{Access, Need, Route};
 pub(crate) fn routes() -> Vec<Route> {
     let trusted_callers = Access::Trusted;
     let no_right = Need::Nothing;
-    // `Need::ManageTenants` is the right to manage restricted projects and the identities within them. With it,
-    // `Access::Unrestricted` also admits callers that have this right in only some projects.
+    // `Need::ManageTenants` covers restricted projects and the identities within them. With it, `Access::Unrestricted`
+    // also admits callers that have this right in only some projects.
     vec![
         Route::post(
             "/1.0/auth/identities/local",

@@ -1,7 +1,7 @@
 //! Routes of cluster groups, which are named sets of members.
 //!
-//! `Access::Unrestricted` refuses restricted clients. The commands that edit a group carry no generation that would reveal a
-//! concurrent change, so `serialized_on_leader` runs these requests on the leader, one at a time, under the named lock.
+//! The commands that edit a group carry no generation that would reveal a concurrent change, so `serialized_on_leader`
+//! runs these requests on the leader, one at a time, under the named lock.
 
 use basalt_service::cluster::group::{create, delete, get, list, patch, put, rename};
 use basalt_types::cluster as wire;

@@ -10,10 +10,9 @@ use crate::route::{Access, Need, Parameter, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
     const OBJECT_PATH: &str = "/1.0/cluster/members/{name}";
-    // `Need::ViewCluster` is the right to read, and `Need::EditCluster` the right to change, objects that belong to no project.
-    // `Access::Unrestricted` means that the caller must have the route's right on the whole cluster, and not only in some
-    // projects. It does not require an administrator: a read-only caller may use the routes with `Need::ViewCluster`.
-    // `serialized_on_leader` runs the requests on the leader, one at a time.
+    // `Access::Unrestricted` means that the caller must have the route's right on the whole cluster, and not only in
+    // some projects. It does not require an administrator: a read-only caller may use the routes with
+    // `Need::ViewCluster`. `serialized_on_leader` runs the requests on the leader, one at a time.
     vec![
         Route::get("/1.0/cluster/members", Access::Unrestricted, Need::ViewCluster, list, "Members.")
             .with_parameters(&[Parameter::Filter])

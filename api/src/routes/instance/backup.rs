@@ -5,8 +5,7 @@ use basalt_types::backup as wire;
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::backup::{create, delete, export, get, list, rename};
 
-/// Returns the routes, with paths relative to the collection of instances. `Need::SnapshotsAndBackups` is the right to manage
-/// snapshots and backups.
+/// Returns the routes, with paths relative to the collection of instances.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{name}/backups";
     const OBJECT_PATH: &str = "/{name}/backups/{backup}";

@@ -1,6 +1,4 @@
 //! Instance consoles: the text console with its log, and the screen of VMs. Sessions run on the instance's owner.
-//!
-//! `Access::Trusted` opens a route to all trusted clients, including restricted ones, within their projects.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,6 @@
 //! Runs programs in guests (`exec`). The operations run on the instance's owner.
 //!
-//! `Access::Trusted` admits all trusted clients, including restricted ones. An operation's metadata key `return` holds
-//! the program's exit code, or -1 if the operation has failed.
+//! An operation's metadata key `return` holds the program's exit code, or -1 if the operation has failed.
 
 use basalt_model::instance::Instance;
 use basalt_model::keys;

@@ -5,10 +5,8 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 use crate::routes::files::{delete, get, get_in_snapshot, post, sftp};
 use crate::stream::files;
 
-/// Returns the routes. `Need::GuestData` is the right to access the data of guests. `works_without_quorum` marks routes that
-/// change nothing in the cluster's state. `Access::Trusted` admits all trusted clients, including those whose rights
-/// are limited to projects. The query parameter `Details` adds attributes to a directory listing, and `Follow` follows
-/// a symbolic link.
+/// Returns the routes. `works_without_quorum` marks routes that change nothing in the cluster's state. The query
+/// parameter `Details` adds attributes to a directory listing, and `Follow` follows a symbolic link.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get(

@@ -9,8 +9,6 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Route};
 
 pub(crate) fn routes() -> Vec<Route> {
-    // `Access::Trusted` admits all trusted clients, including those that are restricted to certain projects.
-    // `Need::GuestData` is the right to access the data of guests.
     vec![
         Route::get("/{name}/logs", Access::Trusted, Need::GuestData, list, "Logs of an instance.")
             .returns::<Vec<String>>(),

@@ -1,8 +1,5 @@
 //! Routes for the image metadata and the file templates of an instance. `ports.image_parts` is the trait through which
 //! the template files are read and written on this member.
-//!
-//! `Access::Trusted` admits all trusted clients, including those that are restricted to some projects. `Need::GuestData`
-//! is the right to access the data of guests, such as their files.
 
 use basalt_port::parts::{MAX_TEMPLATE_SIZE, is_template_name};
 use basalt_service::instance::metadata::{get, patch, put};

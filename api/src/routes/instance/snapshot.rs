@@ -1,7 +1,4 @@
 //! Routes for the snapshots of an instance.
-//!
-//! `Access::Trusted` admits all trusted clients, including those that are limited to certain projects. `Need::SnapshotsAndBackups`
-//! is the right to create, change and restore snapshots and backups.
 
 use basalt_service::instance::snapshot::{create, delete, get, patch, put, rename};
 use basalt_service::render;

@@ -1,5 +1,4 @@
-//! Routes that read the live state of guests, and that start, stop and freeze them. `Need::StartAndStop` is the right to start
-//! and stop instances. `Access::Trusted` admits all trusted clients, including those with rights only in projects.
+//! Routes that read the live state of guests, and that start, stop and freeze them.
 
 use basalt_service::instance::state::{put, put_bulk};
 use basalt_service::protection::standby_age;

@@ -9,10 +9,9 @@ use crate::error::Error;
 use crate::reply::{self, Reply};
 use crate::route::{Access, Need, OCTET_STREAM, Parameter, ProjectFeature, Route};
 
-/// Returns the routes. A restricted client is one that has rights only in some projects. `Access::Trusted` admits all
-/// trusted clients. `Access::ProjectWithOwn` admits a restricted client only if its project has its own networks,
-/// instead of sharing those of the default project. `Access::Unrestricted` admits only unrestricted clients, and
-/// `Need::ViewCluster` is the right to read objects that belong to no project.
+/// Returns the routes. A restricted client is one that has rights only in some projects. `Access::ProjectWithOwn`
+/// admits a restricted client only if its project has its own networks, instead of sharing those of the default
+/// project.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-acls", Access::Trusted, Need::View, list, "Access control lists.")

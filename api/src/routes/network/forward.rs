@@ -2,8 +2,7 @@
 //! network.
 //!
 //! Each route has its path, the clients that may call it (`Access`), the right that they need, its handler and its
-//! summary. The chained calls describe the request and the response. `Access::Trusted` admits all trusted clients,
-//! including restricted ones, which have access only to some projects.
+//! summary. The chained calls describe the request and the response.
 
 use basalt_service::network::forward::{create, delete, get, list, patch, put};
 // This module has the wire types of both load balancers and forwards.

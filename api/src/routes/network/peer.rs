@@ -1,7 +1,4 @@
 //! Routes for the peerings of a network.
-//!
-//! `Access` says which clients reach a route. A restricted client is limited to certain projects, and
-//! `Access::Trusted` admits all trusted clients, including restricted ones.
 
 use basalt_service::network::peer::{create, delete, get, list, patch, put};
 use basalt_types::network::Put;

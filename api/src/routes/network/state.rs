@@ -1,7 +1,7 @@
 //! Routes for the live state of a network on a member, for its DHCP leases, and for waiting until a member has applied
 //! a change.
 //!
-//! `Access::Trusted` also admits restricted clients. The target of a request is the member in its `target=` parameter.
+//! The target of a request is the member in its `target=` parameter.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -8,8 +8,8 @@ use basalt_types::zone as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. All trusted clients may read the zones of their projects (`Access::Trusted`). Only unrestricted
-/// clients may change them (`Access::Unrestricted`).
+/// Returns the routes. All trusted clients may read the zones of their projects. Only unrestricted clients may change
+/// them.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones", Access::Trusted, Need::View, list, "Network zones.")

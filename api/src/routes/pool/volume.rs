@@ -1,6 +1,5 @@
-//! Routes of the volumes in a storage pool. `{kind}` is the type of volume in the Incus API, such as `custom`.
-//! `Access::Trusted` admits all trusted clients, including restricted ones. A route that declares two kinds of
-//! response returns one or the other, depending on the request.
+//! Routes of the volumes in a storage pool. `{kind}` is the type of volume in the Incus API, such as `custom`. A route
+//! that declares two kinds of response returns one or the other, depending on the request.
 
 mod backup;
 mod files;

@@ -24,8 +24,6 @@ use crate::reply::Reply;
 use crate::route::{Access, Need, Parameter, Route};
 use crate::stream::socket::PING_INTERVAL;
 
-/// Returns the route. `Access::Trusted` admits all trusted clients. `served_on_unix_socket_without_cluster` also serves the route on
-/// the unix socket before this host is in a cluster.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/events", Access::Trusted, Need::View, listen, "Events, as a stream.")

@@ -10,8 +10,8 @@ use crate::reply::{self, Reply};
 use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the route. `Access::Metrics` admits trusted clients and metrics certificates, or all callers if
-/// `core.metrics_authentication` is off. `in_project` and `with_target_member_parameter` declare the query parameters `project` and
-/// `target`; the latter names the member that answers.
+/// `core.metrics_authentication` is off. `in_project` declares the query parameter `project`. The parameter `target`
+/// names the member that answers.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/metrics", Access::Metrics, Need::View, get, "Metrics of this member, for Prometheus.")

@@ -5,8 +5,7 @@ use basalt_types::warning as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. `Need::ViewCluster` is the right to read objects that belong to no project, and `Need::EditCluster` the
-/// right to change them. `Access::Unrestricted` excludes callers that are limited to some projects.
+/// Returns the routes.
 ///
 /// The chained methods describe a route: `in_project` adds the query parameter `project`, `returns_editable` means that
 /// the response has an ETag, and `edits_object` means that the request accepts `If-Match`.

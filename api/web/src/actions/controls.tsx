@@ -1,6 +1,6 @@
 // The buttons and menus that start actions, and the component that renders their dialogs. An action is something that a
-// user can do to an object, its target, such as stopping an instance. `initialInputOf` returns the action's initial form
-// values, and `commandOf` the equivalent `basalt` command. `blocked` is the reason why an action cannot run at present.
+// user can do to an object, its target, such as stopping an instance. `commandOf` returns the equivalent `basalt`
+// command. `blocked` is the reason why an action cannot run at present.
 import { Ellipsis, Terminal } from "lucide-react";
 import type { ReactNode } from "react";
 import {

@@ -1,9 +1,8 @@
 // Exports what the pages use from this directory. The editors are loaded on first use.
 //
 // An `Action` describes something that a user can do to an object, its `Target`: the fields of its form, whose values
-// are the `Input`, its API requests, and the equivalent command line (`commandOf`). `basaltCommandLine` formats arguments as a
-// `basalt` command line. An `OfferedAction` is an action with the additions of one page, such as a preview. `useRun`
-// runs an action from a form, and `fieldNamedInError` returns the form field that an error is about. `Inherited` holds the
+// are the `Input`, its API requests, and the equivalent command line (`commandOf`). An `OfferedAction` is an action
+// with the additions of one page, such as a preview. `useRun` runs an action from a form. `Inherited` holds the
 // configuration values that apply unless an object sets its own, such as those from profiles.
 import { lazy, Suspense } from "react";
 import { Skeleton } from "../ui";

@@ -58,8 +58,8 @@ export function recheckSession(): Promise<void> {
 /** Starts to keep the session current. */
 export function keepSessionCurrent() {
   let lastRefusalAt = 0;
-  // `refusedRequestCount` counts refused requests. A refusal may mean that the login has ended, so it triggers a check. The check
-  // itself may be refused, which must not trigger another check at once.
+  // A refused request may mean that the login has ended, so it triggers a check. The check itself may be refused, which
+  // must not trigger another check at once.
   refusedRequestCount.subscribe(() => {
     if (Date.now() - lastRefusalAt > 500) recheckSession();
     lastRefusalAt = Date.now();

@@ -1,5 +1,4 @@
-// Notices, empty and loading states, and notifications. Their text passes through `escapeInvisibleInNode`, which replaces
-// invisible characters with visible escapes.
+// Notices, empty and loading states, and notifications. Invisible characters in their text are escaped.
 import { CircleAlert, CircleCheck, Info, type LucideIcon, TriangleAlert, X } from "lucide-react";
 import type { ReactNode } from "react";
 import { createStore } from "../store";

@@ -1,8 +1,6 @@
 // Form controls with labels, help texts and error messages.
 //
-// `escapeInvisible` (for a string) and `escapeInvisibleInNode` (for a React node) replace control and bidirectional characters
-// with escapes. `classes` joins its non-empty arguments with spaces. `revealInDialog` scrolls an element of a dialog
-// into view.
+// `classes` joins its non-empty arguments with spaces. `revealInDialog` scrolls an element of a dialog into view.
 import { ChevronDown, Search } from "lucide-react";
 import { type ReactNode, type Ref, useId } from "react";
 import { ToggleButton, ToggleButtonGroup } from "react-aria-components";

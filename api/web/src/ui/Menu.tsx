@@ -1,5 +1,4 @@
-// Drop-down menus. Their texts may come from users, so `escapeInvisible` (for strings) and `escapeInvisibleInNode` (for React
-// nodes) replace control and bidirectional characters with visible escapes.
+// Drop-down menus. Their texts may come from users, so control and bidirectional characters are escaped.
 import { Check, ChevronRight, type LucideIcon } from "lucide-react";
 import type { ReactNode } from "react";
 import {

@@ -1,5 +1,4 @@
-// Status indicators, badges, meters and progress bars. `escapeInvisible` and `escapeInvisibleInNode` replace invisible characters
-// in a text or a React node with visible escapes.
+// Status indicators, badges, meters and progress bars.
 import type { ReactNode } from "react";
 import { escapeInvisible, count as formatCount } from "./format";
 import { escapeInvisibleInNode } from "./Text";

@@ -163,8 +163,8 @@ impl Exporter {
         }
         // Release the volume only now: code that removes a snapshot checks the snapshot locks taken above.
         drop(volume_lock);
-        // Standby copies are updated periodically, so the pool may keep the files of this snapshot after its removal, and
-        // copy only the changed files for the next snapshot.
+        // Standby copies are updated periodically, so the pool may keep the files of this snapshot after its removal,
+        // and copy only the changed files for the next snapshot.
         let transfer_snapshot = match content_snapshot {
             None => self.sender.snapshot_if_written(&store, source, Recurrence::Periodic).await?,
             Some(_) => None,

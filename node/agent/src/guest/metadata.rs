@@ -32,8 +32,8 @@ const MAX_METADATA_BYTES: u64 = 1 << 20;
 pub struct VolumeMetadataFiles {
     pub cluster: Arc<dyn Cluster>,
     pub pools: Arc<Pools>,
-    /// Directory of the volume, if the caller has already opened the volume. If this field is set, the `VolumeMetadataFiles`
-    /// must only be used for the instance with that volume.
+    /// Directory of the volume, if the caller has already opened the volume. If this field is set, the
+    /// `VolumeMetadataFiles` must only be used for the instance with that volume.
     pub opened_directory: Option<PathBuf>,
 }
 

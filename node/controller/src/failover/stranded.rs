@@ -14,8 +14,7 @@ use crate::standby::without_numbers;
 /// hosts reboot within this time, so an ordinary reboot raises no warning.
 const WARNING_DELAY_SECS: u64 = 600;
 
-/// The messages of the warnings about stranded instances. The key, a `warning::WarningKey`, identifies a warning by its kind
-/// and its object.
+/// The messages of the warnings about stranded instances.
 pub(super) type StrandedWarnings = BTreeMap<WarningKey, String>;
 
 /// Returns the key that identifies the failover warning about an instance.

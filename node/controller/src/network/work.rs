@@ -1,6 +1,6 @@
 //! Synchronizes OVN's northbound database with the replicated state during one leadership, and reports the problems
-//! that it finds. The problems (`WarningMessages`) are warning messages, indexed by their `WarningKey`: the kind of the problem and
-//! the API path of the affected object, which is `/1.0` for the cluster as a whole.
+//! that it finds. A problem's `WarningKey` has the API path of the affected object, which is `/1.0` for the cluster as
+//! a whole.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

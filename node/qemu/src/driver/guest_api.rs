@@ -42,9 +42,9 @@ impl QemuDriver {
         open_result.map_err(step_error(id, "create the socket of the guest API"))
     }
 
-    /// Enables or disables the guest API in a running guest. The setting (`GuestApiSettings`) is sent to the guest agent, and
-    /// written to the configuration share, a host directory that the guest mounts. A guest agent that does not respond
-    /// reads the setting from there when it starts.
+    /// Enables or disables the guest API in a running guest. The setting is sent to the guest agent, and written to the
+    /// configuration share, a host directory that the guest mounts. A guest agent that does not respond reads the
+    /// setting from there when it starts.
     pub(super) async fn update_guest_api_access(&self, guest: &GuestSpec) {
         let update = async {
             let state_directory = self.host.read_vm_record(guest.id)?.state_directory;

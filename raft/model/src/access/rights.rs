@@ -109,7 +109,6 @@ impl Rights {
             .map(common_needs)
             .collect();
         let server = self.server_needs & limit.server_needs;
-        // `Need::ManageTenants` is the right to manage restricted projects.
         let both_manage_projects = self.has_anywhere(Need::ManageTenants) && limit.has_anywhere(Need::ManageTenants);
         let needs_of_all_roles = if both_manage_projects { server | Role::ProjectManager.needs() } else { server };
         let needs_of_all_roles =

@@ -35,8 +35,7 @@ impl Role {
     }
 
     /// Returns the needs that the role grants in each project to which it applies. Needs are ordered, and a role has
-    /// all of them up to its highest. `Need::SnapshotsAndBackups` is the right to create and restore snapshots and backups,
-    /// `Need::Rebuild` the right to rebuild instances, and `Need::ManageTenants` the right to manage restricted projects.
+    /// all of them up to its highest.
     pub fn needs(self) -> Needs {
         Needs::up_to(match self {
             Role::Admin => Need::EditCluster,

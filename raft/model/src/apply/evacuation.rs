@@ -62,7 +62,8 @@ pub(super) fn apply_step(state: &mut ClusterState, id: InstanceId, step: &Evacua
     if new_evacuation.is_some_and(|evacuation| !is_current_order(evacuation.ordered_at)) {
         return Err(Rejected::Stale("the order is done, or has given way to another".into()));
     }
-    // `set_desired_run` can reject the command, and a rejected command must change nothing, so it precedes all other changes.
+    // `set_desired_run` can reject the command, and a rejected command must change nothing, so it precedes all other
+    // changes.
     if let Some((intent, stop_mode)) = step.run_request {
         let restart = false;
         set_desired_run(state, id, intent, restart, stop_mode, step.at)?;

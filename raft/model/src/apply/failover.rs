@@ -1,8 +1,8 @@
 //! Applies the commands of failover, in which another member takes over the instances of a lost member.
 //!
-//! A `DecisionRound` identifies a series of failover decisions by one leader; a takeover from any other round is refused. A
-//! guarded instance is one that its owner stops when the lease ends. An abandoned epoch is the epoch of a volume that a
-//! lost owner still holds, and which may contain changes that the standby copy lacks.
+//! A `DecisionRound` identifies a series of failover decisions by one leader; a takeover from any other round is
+//! refused. A guarded instance is one that its owner stops when the lease ends. An abandoned epoch is the epoch of a
+//! volume that a lost owner still holds, and which may contain changes that the standby copy lacks.
 //!
 //! A takeover is recorded as a live move in the stage `LiveStage::Lost`, which means that the guest was lost with its
 //! owner. An instance's `pending` field holds the records of unfinished work on it, such as restores and evacuations.

@@ -77,8 +77,8 @@ pub(super) fn set_desired_run(
     Ok(())
 }
 
-/// Like `set_desired_run`, for a request that also saves a VM's memory at its stop, or deletes saved memory at its start. The
-/// size of memory that will be saved is recorded in the configuration, for the project's quota.
+/// Like `set_desired_run`, for a request that also saves a VM's memory at its stop, or deletes saved memory at its
+/// start. The size of memory that will be saved is recorded in the configuration, for the project's quota.
 pub(super) fn set_desired_run_and_memory_action(
     state: &mut ClusterState,
     id: InstanceId,

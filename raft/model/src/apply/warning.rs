@@ -1,7 +1,7 @@
 //! Applies the commands that raise, resolve, acknowledge and remove warnings.
 //!
-//! The `WarningKey` of a warning identifies its problem: the kind of problem, and the affected project, object and member.
-//! There is at most one warning per cause.
+//! The `WarningKey` of a warning identifies its problem: the kind of problem, and the affected project, object and
+//! member. There is at most one warning per key.
 
 use std::collections::BTreeSet;
 

@@ -57,7 +57,6 @@ impl fmt::Display for ClusterPort {
 pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     // The comma-separated addresses ("remotes") of OVN's northbound database; empty if the cluster does not use OVN.
     let northbound = state.config.get(NORTHBOUND_KEY).map(String::as_str).unwrap_or_default();
-    // `span::VXLAN_PORT` carries the VXLAN tunnels of the bridges that span the cluster.
     let mut tunnel_ports = BTreeSet::from([span::VXLAN_PORT]);
     if !northbound.is_empty() {
         tunnel_ports.insert(GENEVE_PORT);
@@ -69,7 +68,7 @@ pub fn all(state: &ClusterState) -> Vec<ClusterPort> {
     }
     let mut ports: Vec<ClusterPort> =
         state.members.values().flat_map(|member| ports_of_member(member, &tunnel_ports)).collect();
-    // Each remote is `tcp:HOST:VXLAN_PORT` or `ssl:HOST:VXLAN_PORT`.
+    // Each remote is `tcp:HOST:PORT` or `ssl:HOST:PORT`.
     for (host, configured_port) in
         northbound.split(',').filter_map(|remote| split_host_port(remote.trim().split_once(':')?.1))
     {
@@ -120,7 +119,7 @@ fn ports_of_member(member: &Member, tunnel_ports: &BTreeSet<u16>) -> Vec<Cluster
     ports
 }
 
-/// Splits `HOST:VXLAN_PORT`.
+/// Splits `HOST:PORT`.
 fn split_host_port(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host.trim_matches(['[', ']']), port.parse().ok()?))

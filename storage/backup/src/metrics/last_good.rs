@@ -76,7 +76,7 @@ impl BackupMetrics {
                 BTreeSet::new()
             });
             for (key, series) in due_series {
-                // `CheckedContents` is the result of reading a series: its last good backup, and the number of damaged ones.
+                // The result of reading a series: its last good backup, and the number of damaged ones.
                 let contents =
                     if readable_volumes.contains(&key.0) { self.last_good.lock().get(key).copied() } else { None };
                 let mut checked_series = series.clone();

@@ -1,8 +1,8 @@
 //! Backups of an instance that include its storage volumes.
 //!
 //! A series is all backups of one volume. Each storage volume has its own series, whose id shows which root volume's
-//! series it belongs to. The backups that are made together form a group, and have the same [`StateGuid`]. The manifest of
-//! the root volume is written last and removed first, so it alone decides whether the group exists. Without that
+//! series it belongs to. The backups that are made together form a group, and have the same [`StateGuid`]. The manifest
+//! of the root volume is written last and removed first, so it alone decides whether the group exists. Without that
 //! manifest, the backup of a storage volume is an orphan, which is kept only while other backups are based on it.
 
 use std::collections::BTreeSet;

@@ -12,8 +12,7 @@ use basalt_runtime::error_chain;
 use basalt_storage::{ChangedBlocks, Store, TreeView};
 use tokio::time::Instant;
 
-// `DELAY_UNIT` is the sender's unit for delays, and is unrelated to the bases of backups. A `SeriesKey` is a volume id
-// with the name of a backup target.
+// A `SeriesKey` is a volume id with the name of a backup target.
 use super::{DELAY_UNIT, PendingBackup, Sender, SeriesKey};
 use crate::repository::volume_series;
 

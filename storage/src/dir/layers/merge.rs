@@ -19,7 +19,6 @@ use crate::dir::DirStoreInner;
 use crate::image::reserve;
 use crate::{Error, Point};
 
-// `DirStoreInner` is the shared state of an open `dir` pool.
 impl DirStoreInner {
     /// Merges the layers of a volume as far as that is worthwhile. After a failure, the next call tries again.
     pub(in crate::dir) fn merge_layers(&self, id: VolumeId) {

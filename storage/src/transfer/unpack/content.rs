@@ -1,7 +1,5 @@
 //! Writes the data of files and disks from a volume stream. The data arrives as runs: byte ranges that are data, holes,
 //! or unchanged (`RunKind::Same`).
-//!
-//! `map_entry_error` converts an error from writing an entry, and `map_stream_error` an error from reading the stream.
 
 use std::fs::File;
 use std::io;

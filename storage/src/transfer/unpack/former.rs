@@ -4,8 +4,7 @@
 //! Hard links stay shared only if the sender's tree links them too. So a hard-linked file is copied before a `Patch`
 //! record changes it, and also when a second `Keep` record names the same inode.
 //!
-//! The protection of an entry is its immutable or append-only flag. `map_entry_error` converts an error from changing an
-//! entry, and `map_stream_error` an error in the stream.
+//! The protection of an entry is its immutable or append-only flag.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -5,9 +5,8 @@ use basalt_types::zone as wire;
 
 use crate::route::{Access, Need, Parameter, Route};
 
-/// Returns the routes. All trusted clients may read the records of their projects (`Access::Trusted`). Only
-/// unrestricted clients, whose rights are not limited to some projects, may change them (`Access::Unrestricted`). They need
-/// the right to change the cluster's own objects (`Need::EditCluster`).
+/// Returns the routes. All trusted clients may read the records of their projects. Only unrestricted clients, whose
+/// rights are not limited to some projects, may change them.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/network-zones/{zone}/records", Access::Trusted, Need::View, list, "Records of a zone.")

@@ -12,10 +12,8 @@ use crate::volume_path::VolumePath;
 
 /// Returns the routes. Each names the callers that may use it, and the right that they need.
 ///
-/// `Access::Trusted` admits all trusted clients, including those that are restricted to some projects.
 /// `VOLUME_EDITORS` is the access rule of requests that change volumes: a restricted client may change the volumes of
-/// its own projects. `Need::SnapshotsAndBackups` is the right to manage snapshots and backups, and `Need::GuestData` is the right to
-/// access the data of guests.
+/// its own projects.
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/backups";
     const ITEM_PATH: &str = "/{kind}/{volume}/backups/{backup}";

@@ -1,6 +1,5 @@
 //! Routes for the files in file system volumes, over HTTP and SFTP. The member that owns the volume serves them.
-//! `VOLUME_EDITORS` admits the clients that may change the volume, and `Need::GuestData` is the right to access the data of
-//! guests.
+//! `VOLUME_EDITORS` admits the clients that may change the volume.
 
 use super::VOLUME_EDITORS;
 use crate::route::{Need, OCTET_STREAM, Parameter, Route};

@@ -15,9 +15,7 @@ use crate::route::{Access, Need, Parameter, Route};
 pub(super) fn routes() -> Vec<Route> {
     const COLLECTION_PATH: &str = "/{kind}/{volume}/snapshots";
     const ITEM_PATH: &str = "/{kind}/{volume}/snapshots/{snapshot}";
-    // `Need::SnapshotsAndBackups` is the right to create and restore snapshots and backups. `Access::Trusted` admits callers that
-    // have the route's right in the request's project. `VOLUME_EDITORS` lets a restricted client change the volumes of
-    // its own projects.
+    // `VOLUME_EDITORS` lets a restricted client change the volumes of its own projects.
     vec![
         Route::get(COLLECTION_PATH, Access::Trusted, Need::View, list, "Snapshots of a volume.")
             .with_parameters(&[Parameter::Filter])

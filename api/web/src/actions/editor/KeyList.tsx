@@ -112,7 +112,6 @@ interface KeyListProps {
 /** An editor for dialogs. It shows only the keys that are set, and a field that adds a key with an empty value. */
 export function KeyList({ label, entity, value, onChange, error }: KeyListProps) {
   const { keys, describe } = useKeys(entity);
-  // `fieldNamedInError` finds the key that the server's error message is about.
   const invalidKey = fieldNamedInError(error, Object.keys(value));
   return (
     <fieldset className="field key-rows">

@@ -46,7 +46,6 @@ export function EnableTotp({ onClose }: { onClose: () => void }) {
       onClose={onClose}
       onSubmit={submit}
       buttons={buttons}
-      // The dialog's footer shows the equivalent `basalt` command line, which `basaltCommandLine` formats.
       foot={<Command text={basaltCommandLine(["auth", "user", "enable-totp"])} />}
     >
       {totp && <TotpKey totp={totp} />}

@@ -37,7 +37,6 @@ export default function InstancesPage() {
   );
   // The toggle buttons (`Segments`) that select a state. `count` formats a number with digit grouping.
   const options = groups.map(({ label, value, rows }) => ({ value, label: `${label} ${count(rows?.length ?? 0)}` }));
-  // `basaltCommandLine` formats a `basalt` command line, and `Command` displays it.
   const emptyNotice = hasNoInstances ? (
     <Empty
       icon={Box}

@@ -1,5 +1,5 @@
-// Renders the rows of a `Table`, with virtual scrolling, keyboard navigation and selection.
-// Texts may come from users, so `escapeInvisible` and `escapeInvisibleInNode` replace their control characters with escapes.
+// Renders the rows of a `Table`, with virtual scrolling, keyboard navigation and selection. Texts may come from users,
+// so their control characters are escaped.
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { ArrowDown, ArrowUp } from "lucide-react";
 import {

@@ -103,7 +103,7 @@ pub(super) async fn create_cd_disks(
     let image = iso::build_image(ISO_LABEL, &files);
     let directory = state_directory.parent().unwrap_or(state_directory).to_owned();
     let source = directory.join(ISO_FILE);
-    // `VolumeMetadataFiles` reads and writes side files, which are small files in the volume's directory, beside its root.
+    // Side files are small files in the volume's directory, beside its root.
     let volume = VolumeMetadataFiles {
         cluster: ctx.cluster.clone(),
         pools: ctx.pools.clone(),

@@ -225,7 +225,6 @@ pub(super) fn cluster_elements(policy: &Policy, host_subnets: &[IpNet]) -> BTree
     for port in endpoint_ports.chain(OVN_DATABASE_PORTS) {
         add_element("cluster_ports", vec![Field::text("tcp"), Field::Port(port)]);
     }
-    // `span::VXLAN_PORT` is the VXLAN port of bridges that span several members.
     for port in [span::VXLAN_PORT, GENEVE_PORT] {
         add_element("cluster_ports", vec![Field::text("udp"), Field::Port(port)]);
     }

@@ -53,8 +53,8 @@ pub(super) async fn relocate(
         bail!("{} is attached to {}: detach it first", volume.name, instance_url.trim_prefix("/1.0/"));
     }
     let (target_client, pool) = destination_client_and_pool(context, &to, transfer_args)?;
-    // A `BothOrNeitherBasalt` move uses the migration protocol, and requires that both servers are Basalt, or neither. Otherwise a
-    // file system volume is transferred as a backup file.
+    // The migration protocol requires that both servers are Basalt, or neither. Otherwise a file system volume is
+    // transferred as a backup file.
     if volume.content_type == "filesystem"
         && MoveDirection::detect(&from, &target_client).await? != MoveDirection::BothOrNeitherBasalt
     {

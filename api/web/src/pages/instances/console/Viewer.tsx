@@ -1,5 +1,5 @@
 // The frame around an instance's terminal, text console or screen: the connection status, buttons, and the equivalent
-// `basalt` command, which `basaltCommandLine` formats as a command line.
+// `basalt` command.
 import { ExternalLink, RefreshCw } from "lucide-react";
 import { type KeyboardEvent, type ReactNode, type Ref, useRef } from "react";
 import { basaltCommandLine } from "../../../actions";
