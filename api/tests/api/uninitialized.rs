@@ -111,6 +111,7 @@ async fn only_its_setup_creates_a_cluster() {
         admin.delete("/1.0/profiles/default").await,
     ] {
         assert!(refused.error(503).contains("run `basalt init` or `incus admin init` first"));
+        assert_eq!(refused.json()["error_cause"]["type"], "not-initialised");
     }
     let elsewhere = json!({"config": {"core.https_address": "127.0.0.1:9"}});
     assert!(admin.put("/1.0", elsewhere).await.error(400).contains("port 8443"));

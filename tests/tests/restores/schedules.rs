@@ -27,7 +27,8 @@ fn scheduled_snapshots_leave_the_reserve_of_their_pool() {
     assert!(fill.args(["--length", "9400KiB"]).arg(disk.join("filler")).status().unwrap().success());
     run(node, "start c");
     wait::until_true("a warning says why there is no snapshot", Duration::from_secs(60), || {
-        Ok(node.api().get("/1.0/warnings?recursion=1")?.to_string().contains("The last snapshot has failed"))
+        let warnings = node.api().get("/1.0/warnings?recursion=1")?.to_string();
+        Ok(warnings.contains("Snapshot failure") && warnings.contains("The last snapshot has failed"))
     })
     .unwrap();
     run(node, "snapshot create c manual");
