@@ -86,7 +86,7 @@ impl Session {
         let (sender, reply) = oneshot::channel();
         let state = RequestState::new();
         let cancel_guard = CancelOnDrop(state.clone());
-        let request = Request { body, link_number: link_number, state, reply: sender };
+        let request = Request { body, link_number, state, reply: sender };
         let deadline = self.inner.shared.options.request_timeout;
         let outcome = match timeout(deadline, send_and_wait(&self.inner.queue, request, reply)).await {
             Ok(outcome) => outcome,

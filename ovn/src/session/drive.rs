@@ -73,7 +73,7 @@ async fn run_link(
         Err(_) => return (format!("no connection within {:?}", shared.options.connect_timeout), None),
     };
     let mut link = Link::new(Arc::clone(shared), link_number);
-    let mut driver = LinkDriver { shared, remote, link_number: link_number, handshake_deadline, up_since: None };
+    let mut driver = LinkDriver { shared, remote, link_number, handshake_deadline, up_since: None };
     let reason = driver.drive(stream, &mut link, queue).await;
     let uptime = driver.up_since.map(|since| since.elapsed());
     // Set the status to `Down` before `link.close` tells the callers that their requests are lost.

@@ -72,7 +72,7 @@ impl<'a, S: Stream<Item = AppendRequest> + Unpin> Pipeline<'a, S> {
             outbox,
             urgent_until,
             stale_replies,
-            tls_generation: tls_generation,
+            tls_generation,
         };
         if pipeline.can_send() {
             pipeline.send(&first_request)?

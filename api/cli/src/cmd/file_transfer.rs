@@ -16,7 +16,7 @@ const BUFFER_SIZE: usize = 1 << 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MoveDirection {
     /// Both servers are Basalt, or neither is, so the migration protocol is used.
-    BothOrNeitherBasalt,
+    SameProtocol,
     ToBasalt,
     FromBasalt,
 }
@@ -27,7 +27,7 @@ impl MoveDirection {
         let is_from_basalt = has_extension(from, "backup_import_volumes").await?;
         let is_to_basalt = has_extension(to, "backup_import_volumes").await?;
         if is_from_basalt == is_to_basalt {
-            return Ok(MoveDirection::BothOrNeitherBasalt);
+            return Ok(MoveDirection::SameProtocol);
         }
         if is_from_basalt {
             return Ok(MoveDirection::FromBasalt);

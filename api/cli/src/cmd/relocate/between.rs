@@ -92,7 +92,7 @@ pub(super) async fn relocate(context: &Context, args: Move) -> Result<()> {
             };
             Box::pin(transfer.run(context)).await?;
         }
-        MoveDirection::BothOrNeitherBasalt | MoveDirection::ToBasalt | MoveDirection::FromBasalt => {
+        MoveDirection::SameProtocol | MoveDirection::ToBasalt | MoveDirection::FromBasalt => {
             let original = Original { client: &from, path, instance: source_instance };
             Box::pin(copy_to_cluster(context, original, &to, name, &args.destination, options)).await?;
         }

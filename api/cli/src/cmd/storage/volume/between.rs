@@ -56,7 +56,7 @@ pub(super) async fn relocate(
     // The migration protocol requires that both servers are Basalt, or neither. Otherwise a file system volume is
     // transferred as a backup file.
     if volume.content_type == "filesystem"
-        && MoveDirection::detect(&from, &target_client).await? != MoveDirection::BothOrNeitherBasalt
+        && MoveDirection::detect(&from, &target_client).await? != MoveDirection::SameProtocol
     {
         let transfer = FileTransfer {
             source_client: &from,

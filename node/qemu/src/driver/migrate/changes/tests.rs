@@ -107,7 +107,9 @@ impl Fake {
 
     fn show(&self, status: &str) -> Value {
         let mut job = json!({ "id": TARGET_ROOT_NODE, "type": "backup", "status": status });
-        if status == "concluded" && let Some(why) = self.fails {
+        if status == "concluded"
+            && let Some(why) = self.fails
+        {
             job["error"] = why.into();
         }
         job
