@@ -1,6 +1,7 @@
 //! Hides the load and the capacity of members from callers that may not inspect them.
 
 use basalt_model::access::Need;
+use basalt_model::reason::Reason;
 use basalt_scheduler::{Choice, Unplaceable};
 use basalt_types::envelope::ErrorCause;
 use basalt_types::operation::Operation;
@@ -34,10 +35,14 @@ pub(crate) fn redact_error(caller: &Identity, error: Error) -> Error {
 
 /// Returns as much of an operation as the caller may know. A user with more rights may have started the operation.
 pub fn redact_operation(caller: &Identity, operation: Operation) -> Operation {
-    match &operation.err_cause {
-        Some(ErrorCause::NoCapacity { summary }) if !may_see_load(caller) => {
-            Operation { err: summary.clone(), ..operation }
-        }
-        _ => operation,
+    if may_see_load(caller) {
+        return operation;
     }
+    let err = match &operation.err_cause {
+        Some(ErrorCause::NoCapacity { summary }) => summary.clone(),
+        Some(_) => return operation,
+        // During an upgrade, the operation may run on a member of version 0.1.0, which sends only the text.
+        None => Reason::from(operation.err.as_str()).text_without_capacity_figures(),
+    };
+    Operation { err, ..operation }
 }
