@@ -80,7 +80,8 @@ fn identity_routes(method: Method) -> Vec<Route> {
             identity::update(call, method, name, body, replaces_groups)
         }
     };
-    let (replaces_groups_on_put, replaces_groups_on_patch) = (true, false);
+    let replaces_groups_on_put = true;
+    let replaces_groups_on_patch = false;
     let delete = move |call: Call, name: String| identity::delete(call, method, name);
     // Any caller may delete the API tokens that it created.
     let (access, need) = if method == Method::Bearer {

@@ -181,7 +181,8 @@ mod tests {
     impl ContentSource for TextFile {
         async fn fill(self: Box<Self>, store: &Store, to: &NewVolume) -> Result<(), StepError> {
             let BuildStart::New(mut build) = store.streams.build(to, None).await? else { return Ok(()) };
-            let (keep_content, size) = (false, None);
+            let keep_content = false;
+            let size = None;
             let root = build.begin_state(keep_content, size).await?.root().ok_or("it holds no files")?;
             std::fs::write(root.path.join("letter"), self.0).map_err(|error| error.to_string())?;
             build.finish().await?;

@@ -97,7 +97,8 @@ impl Snapshots for FakeStore {
 
     async fn view(&self, id: VolumeId, point: Point) -> Result<TreeView, Error> {
         let state = self.lock_or_inject_fault("view")?;
-        let (id_map, held_resources) = (None, None);
+        let id_map = None;
+        let held_resources = None;
         Ok(TreeView::new(self.directory_at(&state, id, point)?, id_map, held_resources))
     }
 }

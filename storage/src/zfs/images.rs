@@ -119,7 +119,8 @@ impl ZfsStore {
         unpack::unpack(&*self.zfs.runner, job).await?;
         if self.makes_zvol(Content::Block) {
             // A VM image has a disk file, which becomes a zvol with the file's size and the default block size.
-            let (size, block_size) = (None, None);
+            let size = None;
+            let block_size = None;
             self.move_to_zvol(&image, size, block_size).await?;
         }
         self.sync(&image).await?;

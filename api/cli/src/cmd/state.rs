@@ -185,7 +185,8 @@ async fn resolve_names(client: &Client, selection: InstanceNames, action: Action
     if !selection.all {
         return Ok(selection.names);
     }
-    let (filter, all_projects) = (None, false);
+    let filter = None;
+    let all_projects = false;
     let mut instances = client.instances(filter, all_projects).await?;
     instances.retain(|full| applies_to(action, full.instance.status_code));
     Ok(instances.into_iter().map(|full| full.instance.name).collect())

@@ -154,7 +154,8 @@ impl<'a> IncomingVolume<'a> {
         match &mut self.builder {
             Builder::Files(build) => {
                 self.is_changed = true;
-                let (keeps_content, new_disk_size) = (true, None);
+                let keeps_content = true;
+                let new_disk_size = None;
                 let attached = build.begin_state(keeps_content, new_disk_size).await?;
                 Ok(Some(ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await?))
             }
@@ -276,7 +277,8 @@ impl<'a> IncomingVolume<'a> {
             // current content is taken below, and serves as the base.
             if let Some(mut build) = store.streams.begin_refresh(to).await? {
                 if to.may_refresh_in_place {
-                    let (keeps_content, new_disk_size) = (true, None);
+                    let keeps_content = true;
+                    let new_disk_size = None;
                     let attached = build.begin_state(keeps_content, new_disk_size).await?;
                     self.builder = Builder::Files(build);
                     return ContentToDescribe::describe_to_file(&attached, self.target.temporary_snapshots).await;

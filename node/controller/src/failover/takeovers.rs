@@ -121,7 +121,8 @@ mod tests {
 
     fn moving(web: &Instance) -> Placement {
         let Instance { placement_target: target, project, name, spec, .. } = web.clone();
-        let (cutover_budget_ms, may_restart) = (None, false);
+        let cutover_budget_ms = None;
+        let may_restart = false;
         Placement::Moving(Box::new(Move {
             from: OWNERS[0],
             epoch: Epoch(1),

@@ -88,7 +88,8 @@ impl ZoneSet {
         let key = key_name(&format!("{}_{name}", zone.name))?;
         for algorithm in ALGORITHMS {
             // Signatures are neither accepted nor sent in truncated form.
-            let (min_mac_length, signing_length) = (None, None);
+            let min_mac_length = None;
+            let signing_length = None;
             let tsig_key = Key::new(algorithm, &secret, key.clone(), min_mac_length, signing_length).ok()?;
             self.keys.insert((key.clone(), algorithm), tsig_key);
         }

@@ -127,7 +127,8 @@ fn take_over(state: &mut ClusterState, id: InstanceId, epoch: Epoch, target: Nod
     } else if let Some(why) = state.standby_copy_blocker(&group) {
         return Err(invalid("devices", why));
     }
-    let (cutover_budget_ms, may_restart) = (None, false);
+    let cutover_budget_ms = None;
+    let may_restart = false;
     let live = Some(Live { stage: LiveStage::Lost, ..Live::new(cutover_budget_ms, may_restart) });
     group_move::begin(state, &group, target, live, |instance| takeover_plan(&old_state, instance, target))?;
     for paused_instance in group.instances.iter().filter(|instance| instance.desired_run.intent == Intent::Frozen) {

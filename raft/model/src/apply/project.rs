@@ -51,7 +51,8 @@ impl Change for ProjectCommand {
                 }
                 // The generation is unchanged, because it only counts edits by users.
                 let new_project = Project { traffic_excess: *excess, ..old_project.clone() };
-                let (switches_networks, switches_profiles) = (false, false);
+                let switches_networks = false;
+                let switches_profiles = false;
                 update(state, new_project, switches_networks, switches_profiles)
             }
             ProjectCommand::Rename { name, to } => rename(state, name, to),

@@ -237,7 +237,8 @@ fn parse_managed_settings(device_config: &Properties) -> Result<ManagedSettings,
         }
     };
     let parse_routes = |ipv4_key, ipv6_key| {
-        let (as_ipv4, as_ipv6) = (true, false);
+        let as_ipv4 = true;
+        let as_ipv6 = false;
         Ok([parse_subnets(ipv4_key, as_ipv4)?, parse_subnets(ipv6_key, as_ipv6)?].concat())
     };
     let (acls, defaults) = acl::parse_assignment(device_config)?;

@@ -70,7 +70,8 @@ impl Repository {
         }
         if should_verify && let Some(newest_backup) = chain.last() {
             // Begin a state with the restored content, only to read it.
-            let (keeps_content, new_size) = (true, None);
+            let keeps_content = true;
+            let new_size = None;
             let attached = build.begin_state(keeps_content, new_size).await?;
             self.verify_restored(series, newest_backup, &attached).await?;
             // The check has passed. If a backup of the chain is marked as damaged, the damage was repaired or
