@@ -116,8 +116,7 @@ impl TreeCopy<'_> {
     }
 
     fn copy_file(&mut self, path: &Path, node: &Node) -> io::Result<()> {
-        let (read, write, append) = (true, false, false);
-        let from = node.reopen(read, write, append)?;
+        let from = node.open_for_reading()?;
         let to = self.target.create(path, 0o600)?;
         let attributes = node.attributes();
         if attributes.size > 0 {

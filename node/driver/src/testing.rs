@@ -396,7 +396,8 @@ async fn exec_signals(access: &dyn GuestAccess, id: InstanceId) {
 
 async fn exec_terminal(access: &dyn GuestAccess, id: InstanceId) {
     let mut exec_request = request(&["cat"]);
-    let (columns, rows) = (100, 30);
+    let columns = 100;
+    let rows = 30;
     exec_request.terminal = Some((columns, rows));
     let (io, mut process) = access.exec(id, exec_request).await.expect("exec");
     let GuestIo::Terminal(master) = io else { panic!("a terminal was asked for") };

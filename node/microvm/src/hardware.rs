@@ -222,9 +222,13 @@ mod tests {
     use super::*;
 
     fn hardware(memory: u64, disks: &[(&str, &str)], mac: u8) -> Hardware {
-        let disk = |(name, path): &(&str, &str)| {
-            let (name, serial, limits) = ((*name).to_owned(), serial(name), Limits::default());
-            Disk { name, serial, path: path.into(), readonly: false, shared: false, limits }
+        let disk = |(name, path): &(&str, &str)| Disk {
+            name: (*name).to_owned(),
+            serial: serial(name),
+            path: path.into(),
+            readonly: false,
+            shared: false,
+            limits: Limits::default(),
         };
         let tap = Tap {
             host_interface_name: "tap0".into(),

@@ -137,7 +137,8 @@ mod tests {
     #[test]
     fn symbolic_links_to_host_files_are_not_followed() {
         let directory = tempfile::tempdir().unwrap();
-        let (directory, secret) = (directory.path().join("state"), directory.path().join("secret"));
+        let secret = directory.path().join("secret");
+        let directory = directory.path().join("state");
         std::fs::create_dir(&directory).unwrap();
         std::fs::write(&secret, "").unwrap();
         for name in [MEMORY_FILE, PARTIAL_FILE] {

@@ -63,7 +63,8 @@ fn add_peer_policies(rows: &mut Rows, net: &Network, peer: &Peering) {
     let from_peer = format!("inport == \"{}\"", port_name(net.number, peer.number));
     let from_uplink = format!("inport == \"{}-lr-lrp-ext\"", net.row_name_prefix());
     // The policy with the higher priority wins.
-    let (allow_priority, drop_priority) = (600, 500);
+    let allow_priority = 600;
+    let drop_priority = 500;
     // Each policy has a label for its row key, a priority, an action and a condition.
     let mut policies = vec![("rest".to_owned(), drop_priority, "drop", from_peer.clone())];
     for (family, is_ipv4) in [("ip4", true), ("ip6", false)] {

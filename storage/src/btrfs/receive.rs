@@ -93,7 +93,8 @@ impl BtrfsBuild {
             return Err(Error::invalid("stream", format!("changes state {parent}, which is not the current one")));
         }
         // An incremental stream changes the previous state, whose content must therefore be kept.
-        let (keeps_content, size) = (header.parent_uuid.is_some(), None);
+        let keeps_content = header.parent_uuid.is_some();
+        let size = None;
         let attached = self.build.begin_state(keeps_content, size).await?;
         let subvolumes = self.subvolumes.clone();
         let directory = attached.volume_directory().to_owned();

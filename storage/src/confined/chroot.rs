@@ -171,6 +171,16 @@ impl Node {
         Ok(File::from(fs::open(self.proc_path(), flags, Mode::empty())?))
     }
 
+    /// [`Self::reopen`] for reading only.
+    pub fn open_for_reading(&self) -> io::Result<File> {
+        self.reopen(true, false, false)
+    }
+
+    /// [`Self::reopen`] for writing only.
+    pub fn open_for_writing(&self) -> io::Result<File> {
+        self.reopen(false, true, false)
+    }
+
     /// Sets the times of last access and last modification, in seconds since 1970.
     pub fn set_times(&self, accessed_at: i64, modified_at: i64) -> io::Result<()> {
         let to_timespec = |tv_sec| Timespec { tv_sec, tv_nsec: 0 };

@@ -66,8 +66,7 @@ impl ProjectQuotas {
                     call::assign_project(tree.subtree(path)?.reopen()?, project, is_directory)
                 }),
                 NodeKind::File => node.with_protection_suspended(|| {
-                    let (read, write, append) = (true, false, false);
-                    call::assign_project(node.reopen(read, write, append)?, project, is_directory)
+                    call::assign_project(node.open_for_reading()?, project, is_directory)
                 }),
                 // These types use no data blocks.
                 NodeKind::Symlink

@@ -120,8 +120,7 @@ impl<'a, W: Write> Packer<'a, W> {
 
     fn pack_regular_file(&mut self, entry: &Entry, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
-        let (read, write, append) = (true, false, false);
-        let file = node.reopen(read, write, append)?;
+        let file = node.open_for_reading()?;
         let layout = if attributes.allocated_bytes >= attributes.size {
             dense_layout(attributes.size)
         } else {

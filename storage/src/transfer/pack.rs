@@ -50,9 +50,8 @@ impl Packer<'_> {
     pub(super) fn write_data(&mut self, node: &Node) -> io::Result<()> {
         let attributes = node.attributes();
         if attributes.size > 0 {
-            let (read, write, append) = (true, false, false);
             let is_dense = attributes.allocated_bytes >= attributes.size;
-            self.write_content(&node.reopen(read, write, append)?, attributes.size, is_dense)?;
+            self.write_content(&node.open_for_reading()?, attributes.size, is_dense)?;
         }
         Run::END.write(self.out)
     }

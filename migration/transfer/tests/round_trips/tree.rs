@@ -46,7 +46,7 @@ pub(super) fn contents(root: &Path) -> Contents {
         let (data, allocated) = match found.kind {
             NodeKind::File => {
                 let mut data = Vec::new();
-                node.reopen(true, false, false).unwrap().read_to_end(&mut data).unwrap();
+                node.open_for_reading().unwrap().read_to_end(&mut data).unwrap();
                 let sum = crc32fast::hash(&data);
                 (format!("{} bytes, {sum:x}", found.size), found.allocated_bytes)
             }

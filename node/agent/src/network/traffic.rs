@@ -217,7 +217,7 @@ mod tests {
     const PROJECT: Timestamp = Timestamp(7);
 
     /// Adds a reading of the test's only interface, and returns the bytes that its project has sent in the month.
-    fn read(counts: &mut Counts, (boot_id, month): (&str, u32), interface_index: u32, bytes: u64) -> u64 {
+    fn read(counts: &mut Counts, boot_id: &str, month: u32, interface_index: u32, bytes: u64) -> u64 {
         let name = "bst1".to_owned();
         counts.add_readings(
             boot_id,
@@ -231,22 +231,21 @@ mod tests {
     #[test]
     fn each_byte_counts_once() {
         let mut counts = Counts::default();
-        let now = ("first", 203_001);
-        assert_eq!(read(&mut counts, now, 5, 1000), 0, "sent before counting began");
-        assert_eq!(read(&mut counts, now, 5, 1100), 100);
-        assert_eq!(read(&mut counts, now, 5, 0), 100, "being deleted");
-        assert_eq!(read(&mut counts, now, 6, 2000), 2100, "the guest has restarted");
+        assert_eq!(read(&mut counts, "first", 203_001, 5, 1000), 0, "sent before counting began");
+        assert_eq!(read(&mut counts, "first", 203_001, 5, 1100), 100);
+        assert_eq!(read(&mut counts, "first", 203_001, 5, 0), 100, "being deleted");
+        assert_eq!(read(&mut counts, "first", 203_001, 6, 2000), 2100, "the guest has restarted");
         counts.add_readings(
-            now.0,
-            now.1,
+            "first",
+            203_001,
             [("bst1".to_owned(), Reading { interface_index: 6, bytes: 2010 })].into(),
             &BTreeMap::new(),
         );
-        assert_eq!(read(&mut counts, now, 6, 2020), 2120, "its instance was unknown for a moment");
-        assert_eq!(read(&mut counts, ("second", 203_001), 6, 3000), 5120, "the host has rebooted");
-        assert_eq!(read(&mut counts, ("second", 197_001), 6, 3000), 0);
-        assert_eq!(read(&mut counts, ("second", 203_001), 6, 3000), 5120, "the clock was wrong");
-        assert_eq!(read(&mut counts, ("second", 203_002), 6, 3005), 5, "a new month");
+        assert_eq!(read(&mut counts, "first", 203_001, 6, 2020), 2120, "its instance was unknown for a moment");
+        assert_eq!(read(&mut counts, "second", 203_001, 6, 3000), 5120, "the host has rebooted");
+        assert_eq!(read(&mut counts, "second", 197_001, 6, 3000), 0);
+        assert_eq!(read(&mut counts, "second", 203_001, 6, 3000), 5120, "the clock was wrong");
+        assert_eq!(read(&mut counts, "second", 203_002, 6, 3005), 5, "a new month");
         assert_eq!(counts.sent_by_month.len(), 1);
     }
 
@@ -256,10 +255,10 @@ mod tests {
         let file = directory.path().join("traffic.json");
         let now = ("boot", 203_001);
         let mut counts = Counts::load(&file);
-        read(&mut counts, now, 5, 0);
-        read(&mut counts, now, 5, 100);
+        read(&mut counts, "first", 203_001, 5, 0);
+        read(&mut counts, "first", 203_001, 5, 100);
         counts.save(&file).unwrap();
-        read(&mut counts, now, 5, 250);
+        read(&mut counts, "first", 203_001, 5, 250);
         assert_eq!(read(&mut Counts::load(&file), now, 5, 300), 300);
         std::fs::write(&file, "{").unwrap();
         assert_eq!(Counts::load(&file), Counts::default());

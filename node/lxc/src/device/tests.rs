@@ -89,7 +89,8 @@ fn interfaces_that_only_lxc_sets_up_wait_for_the_next_start() {
     assert!(moved[0].device.needs_restart() && !shared[0].device.needs_restart());
     assert!(parse_devices(CONFIG).iter().all(|device| !device.needs_restart()));
     let routed = "lxc.net.0.type = veth\nlxc.net.0.veth.mode = router\nlxc.net.0.ipv4.address = 192.0.2.5/32\n";
-    let (routed, other) = (entries(routed), entries(&routed.replace("2.5", "2.6")));
+    let other = entries(&routed.replace("2.5", "2.6"));
+    let routed = entries(routed);
     assert!(routed[0].device.needs_restart());
     assert_eq!(removed_and_added(&routed, &other), (vec![&routed[0]], vec![&other[0]]));
     let shared = "lxc.net.0.type = ipvlan\nlxc.net.0.ipvlan.mode = l3s\nlxc.net.0.link = up0\n\
@@ -135,7 +136,8 @@ fn an_interface_stays_when_only_the_host_changes() {
         assert_eq!(removed_and_added(&current, &other), (vec![&current[1]], vec![&other[1]]));
     }
     let loose = "lxc.net.0.type = veth\nlxc.net.0.veth.mode = bridge\nlxc.net.0.mtu = 1400\n";
-    let (loose, smaller) = (entries(loose), entries(&loose.replace("1400", "1300")));
+    let smaller = entries(&loose.replace("1400", "1300"));
+    let loose = entries(loose);
     assert_eq!(removed_and_added(&loose, &smaller).1, [&smaller[0]], "the user has set this one, too");
     let bridged = entries(&CONFIG.replace("mtu = 1400", "mtu = 1300"));
     assert_eq!(removed_and_added(&entries(CONFIG), &bridged).1, [&bridged[1]], "the user has set this one");

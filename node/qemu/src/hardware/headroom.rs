@@ -93,7 +93,8 @@ impl Headroom {
         arguments.option("-object", backend.to_string());
         let device = json!({ "driver": "virtio-mem-pci", "id": VIRTIO_MEM_ID, "memdev": VIRTIO_MEM_ID, "block-size": BLOCK_BYTES });
         // The other built-in devices, such as the balloon, are the functions 0 to 6 on the same PCIe port.
-        let (port, function) = (0, 7);
+        let port = 0;
+        let function = 7;
         arguments.pci_function(port, function, device);
     }
 }

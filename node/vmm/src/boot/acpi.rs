@@ -86,7 +86,10 @@ fn aml_device(name: &str, parts: Vec<&dyn Aml>) -> Vec<u8> {
 /// Returns the AML of the serial port, the pvpanic port, the power button, the VM generation ID, and the Generic Event
 /// Device, which signals button presses and changes of the generation ID.
 fn platform_devices() -> Vec<u8> {
-    let (is_consumer, is_edge_triggered, is_active_low, is_shared) = (true, true, false, false);
+    let is_consumer = true;
+    let is_edge_triggered = true;
+    let is_active_low = false;
+    let is_shared = false;
     let edge_interrupt = |line| Interrupt::new(is_consumer, is_edge_triggered, is_active_low, is_shared, line);
     // `IO::new` takes the lowest and the highest base port, the alignment, and the number of ports.
     let ports = IO::new(SERIAL_PORT, SERIAL_PORT, 1, 8);

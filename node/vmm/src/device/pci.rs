@@ -174,7 +174,8 @@ impl PciFunction {
                 match inner.registers.common.write(offset - COMMON_CONFIG_OFFSET, data, self.features) {
                     Some(WriteEffect::Reset) => self.reset_device(inner),
                     Some(WriteEffect::QueueEnabled(index)) => {
-                        let (next_avail, next_used) = (0, 0);
+                        let next_avail = 0;
+                        let next_used = 0;
                         let queue =
                             inner.registers.common.build_queue(index, next_avail, next_used, self.kind, self.memory);
                         inner.queues[index] = Some(queue.map_err(|error| self.with_device_context(error))?);

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn only_an_unaltered_object_with_its_name_and_key_is_decrypted() {
-        let (key, other) = (key("a"), key("b"));
+        let other = key("b");
+        let key = key("a");
         let object = key.seal_blocking("x", b"hello").unwrap();
         assert_eq!(key.open_blocking("x", &object[..]).unwrap(), b"hello");
         // Equal content yields different objects, because each object has its own salt.

@@ -14,7 +14,7 @@ fn chroot() -> (tempfile::TempDir, Chroot) {
 }
 
 fn read(chroot: &Chroot, path: &str) -> io::Result<String> {
-    io::read_to_string(chroot.node(Path::new(path), true)?.reopen(true, false, false)?)
+    io::read_to_string(chroot.node(Path::new(path), true)?.open_for_reading()?)
 }
 
 #[test]

@@ -200,7 +200,7 @@ impl Comparison<'_> {
         }
         let Comparison { packer, receiver, checksum_cache, .. } = self;
         let receiver_file = match (old_node, receiver) {
-            (Some(old_node), _) => ReceiverFile::file(open_for_reading(old_node)?),
+            (Some(old_node), _) => ReceiverFile::file(old_node.open_for_reading()?),
             (None, ReceiverState::Described(description)) if description.has_checksums => {
                 ReceiverFile::Checksums(description, checksum_cache.find(path, attributes))
             }
@@ -210,7 +210,7 @@ impl Comparison<'_> {
                 return packer.write_data(node);
             }
         };
-        let mut differences = Differences::new(open_for_reading(node)?, size, receiver_file, packer.must_be_complete);
+        let mut differences = Differences::new(node.open_for_reading()?, size, receiver_file, packer.must_be_complete);
         // Equal timestamps do not show equal content: any user can set them, and tools that copy or unpack files do.
         if has_same_metadata && differences.is_empty()? {
             drop(differences);
@@ -290,11 +290,6 @@ impl Comparison<'_> {
         Record::UnchangedBytes(unreported_bytes).write(packer.out)?;
         Ok(packer.entry_count)
     }
-}
-
-fn open_for_reading(node: &Node) -> io::Result<File> {
-    let (read, write, append) = (true, false, false);
-    node.reopen(read, write, append)
 }
 
 /// Removes the extended attributes that depend on the pool, the host or the release.

@@ -144,8 +144,7 @@ impl Describer<'_> {
         }
         match self.checksum_cache.find(path, attributes) {
             Some(cached_checksums) => cached_checksums.copy_checksums(self.packer.out),
-            // The arguments of `reopen` are `read`, `write` and `append`.
-            None => self.write_checksums(&node.reopen(true, false, false)?, size, None),
+            None => self.write_checksums(&node.open_for_reading()?, size, None),
         }
     }
 

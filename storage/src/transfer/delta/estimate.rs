@@ -51,11 +51,6 @@ fn identity(attributes: &Attributes) -> Identity {
     (attributes.device_and_inode.1, attributes.size, attributes.modified)
 }
 
-fn open_for_reading(node: &Node) -> io::Result<File> {
-    let (is_readable, is_writable, appends) = (true, false, false);
-    node.reopen(is_readable, is_writable, appends)
-}
-
 struct Estimate {
     /// The state that the receiver has, if this pool has it too.
     base_tree: Option<BaseTree>,
@@ -121,7 +116,7 @@ impl Estimate {
                 for_each_file(state, cancellation, |_, node| {
                     estimate.seen_files.insert(identity(node.attributes()));
                     if node.attributes().size > PIECE_BYTES as u64 {
-                        shared_extents.add(&open_for_reading(node)?)?;
+                        shared_extents.add(&node.open_for_reading()?)?;
                     }
                     Ok(())
                 })?;
@@ -163,11 +158,11 @@ impl Estimate {
             return Ok(ENTRY_BYTES + attributes.size);
         }
         let receiver_file = match (old_node, self.checksum_cache.find_possibly_stale(path)) {
-            (Some(old_node), _) => ReceiverFile::file(open_for_reading(&old_node)?),
+            (Some(old_node), _) => ReceiverFile::file(old_node.open_for_reading()?),
             (None, Some(checksums)) => ReceiverFile::Checksums(checksums, None),
             (None, None) => ReceiverFile::Empty,
         };
-        let file = open_for_reading(node)?;
+        let file = node.open_for_reading()?;
         let shared_bytes = match (&receiver_file, &mut self.shared_extents) {
             (ReceiverFile::Empty, Some(shared_extents)) => shared_extents.add(&file)?,
             (_, _) => 0,

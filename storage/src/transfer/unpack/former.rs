@@ -53,8 +53,7 @@ impl Unpacker<'_> {
         let open_result = if node.attributes().link_count > 1 {
             self.replace_by_copy(name, &node)
         } else {
-            let (read, write, append) = (false, true, false);
-            node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.reopen(read, write, append)))
+            node.with_protection_cleared(|| clear_xattrs(&node).and_then(|()| node.open_for_writing()))
         };
         self.map_entry_error(name, open_result)
     }
@@ -79,8 +78,7 @@ impl Unpacker<'_> {
         let directory = self.current_directory();
         let name = OsStr::from_bytes(name);
         let size = node.attributes().size;
-        let (read, write, append) = (true, false, false);
-        let from = node.reopen(read, write, append)?;
+        let from = node.open_for_reading()?;
         // The removal clears the inode's protection flags, which the other hard links must keep.
         let flags = node.flags()?;
         directory.remove(name)?;

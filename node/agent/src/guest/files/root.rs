@@ -180,8 +180,7 @@ impl Root {
             if node.attributes().kind == NodeKind::Dir {
                 return Err(Errno::ISDIR.into());
             }
-            // Open the file for writing only.
-            node.reopen(false, true, false)?.set_len(size)?;
+            node.open_for_writing()?.set_len(size)?;
         }
         if (SetAttributes { size: None, ..changes }) == SetAttributes::default() {
             return Ok(());

@@ -37,7 +37,8 @@ pub(super) fn accept(state: &mut ClusterState, id: VolumeId, epoch: Epoch, repor
             snapshot_stage::record_result(state, (id, *snapshot), stages::Stage::Ready, *size)
         }
         Report::SnapshotFailed { snapshot, reason } => {
-            let (stage, size) = (stages::Stage::Failed { reason: reason.clone() }, 0);
+            let stage = stages::Stage::Failed { reason: reason.clone() };
+            let size = 0;
             snapshot_stage::record_result(state, (id, *snapshot), stage, size);
         }
         Report::SnapshotRemoved(snapshot) => snapshot_stage::remove_deleted(state, (id, *snapshot)),
