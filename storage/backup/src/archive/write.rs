@@ -29,7 +29,7 @@ const QUEUE_DEPTH: usize = 8;
 /// A receiver that reads nothing for this long is considered gone. The limit is needed because the volume cannot be
 /// restored or deleted while the file is being written.
 const RECEIVER_TIMEOUT: Duration = Duration::from_secs(120);
-/// Maximum number of bytes that are copied from `metadata.yaml`, a VM's hardware record, or its UEFI variables file.
+/// Maximum size of `metadata.yaml`, a VM's hardware record, and its UEFI variables file.
 /// It is the size limit that is enforced elsewhere for `metadata.yaml`. A hardware record is much smaller.
 const MAX_METADATA_BYTES: u64 = 4 << 20;
 
@@ -152,6 +152,17 @@ fn append_file(
     archive.append_file(&entry, &dense_layout(content.len() as u64), &mut |out| out.write_all(content))
 }
 
+/// Reads one of the files that [`MAX_METADATA_BYTES`] limits. A larger file is an error, as a part of it is useless.
+fn read_metadata_file(file: impl Read, name: &str) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    file.take(MAX_METADATA_BYTES + 1).read_to_end(&mut content)?;
+    if content.len() as u64 > MAX_METADATA_BYTES {
+        let limit_mib = MAX_METADATA_BYTES >> 20;
+        return Err(io::Error::other(format!("the instance's {name} is larger than the limit of {limit_mib} MiB")));
+    }
+    Ok(content)
+}
+
 /// Writes one part on a blocking thread.
 struct PartWriter {
     subject: Subject,
@@ -216,8 +227,7 @@ impl PartWriter {
         for (source_path, name) in files {
             match volume.open_file(source_path) {
                 Ok(file) => {
-                    let mut content = Vec::new();
-                    file.take(MAX_METADATA_BYTES).read_to_end(&mut content)?;
+                    let content = read_metadata_file(file, &name)?;
                     append_file(archive, &format!("{part_directory}/{name}"), 0o644, self.modified, &content)?;
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -232,5 +242,18 @@ impl PartWriter {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_metadata_file_is_refused_instead_of_truncated() {
+        let read = |size| read_metadata_file(io::repeat(b'x').take(size), METADATA);
+        assert_eq!(read(MAX_METADATA_BYTES).unwrap().len() as u64, MAX_METADATA_BYTES);
+        let error = read(MAX_METADATA_BYTES + 1).unwrap_err();
+        assert_eq!(error.to_string(), "the instance's metadata.yaml is larger than the limit of 4 MiB");
     }
 }
