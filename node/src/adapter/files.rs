@@ -136,6 +136,8 @@ impl Files for AllFiles {
     }
 
     async fn hard_link(&self, tree: Tree, existing_path: &Path, path: &Path) -> Result<(), FileError> {
+        // This call only checks that `existing_path` may be accessed.
+        self.files_for(tree, existing_path)?;
         self.writable_files_for(tree, path)?.hard_link(tree, existing_path, path).await
     }
 
