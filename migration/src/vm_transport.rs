@@ -1,5 +1,5 @@
 //! The requests that the target of a VM's live migration makes to the source. The VM's data travels on several
-//! connections, and a [`Line`] says what each of them carries.
+//! connections, and a [`ConnectionPurpose`] says what each of them carries.
 //!
 //! ```text
 //!   target: target::vm                      source: source::vm

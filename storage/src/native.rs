@@ -66,7 +66,7 @@ pub trait NativeBuild: Build {
         progress: &Progress,
     ) -> Result<(), Error>;
 
-    /// After a stream was interrupted, returns the token with which the sender can [resume](Native::resume) it.
+    /// After a stream was interrupted, returns the token with which the sender can [resume](NativeStreams::resume) it.
     /// `receive` then reads the rest. `None` if no partial data was kept; the build must then be dropped.
     async fn resume_token(&mut self) -> Result<Option<String>, Error> {
         Ok(None)

@@ -2,12 +2,12 @@
 //! their behaviour.
 //!
 //! **Types.** An [`Attached`] is a volume that is ready for use: a mounted directory or a disk. A [`TreeView`] gives
-//! read access to the files of a volume or snapshot, and a [`Build`](crate::Build) is a volume under construction. A
+//! read access to the files of a volume or snapshot, and a [`Build`] is a volume under construction. A
 //! [`Point`] is a volume's current content or one of its snapshots, and a [`Selection`] says which of those to copy.
 //! [`Accounting`] says whether snapshots count towards a volume's size, and whether its space is reserved.
 //!
 //! **Who may call.** The agent of the member that owns the volume in its current epoch. Calls for different volumes may
-//! run concurrently. The caller serialises calls for one volume, and a live [`TreeView`] or [`Build`](crate::Build)
+//! run concurrently. The caller serialises calls for one volume, and a live [`TreeView`] or [`Build`]
 //! counts as a running call. There are two exceptions: [`Volumes::open`] and [`Volumes::usage`] may be called at any
 //! time, and snapshots may be taken and removed while other snapshots of the volume are read or sent.
 //!

@@ -1,6 +1,7 @@
 //! The source side of a VM's live migration: sends the VM, and reports progress to the cluster. The target opens one
-//! connection for each stream: the memory, each multifd channel, the root disk, and each storage volume. A `Line` says
-//! which stream a connection carries. The downtime budget is the longest pause that the user accepts. The stages are:
+//! connection for each stream: the memory, each multifd channel, the root disk, and each storage volume. A
+//! `ConnectionPurpose` says which stream a connection carries. The downtime budget is the longest pause that the user
+//! accepts. The stages are:
 //!
 //! ```text
 //!   Copying   the VM runs; the target has copied its disks, and connects

@@ -34,7 +34,7 @@ pub struct MigrationStreams {
     /// Transfers the memory.
     pub memory_stream: Box<dyn ByteStream>,
     /// Further connections that transfer memory pages in parallel, if the engine
-    /// [supports them](Migratable::has_channels).
+    /// [supports them](Migratable::supports_memory_channels).
     pub memory_channels: Vec<Box<dyn ByteStream>>,
     /// Whether the pages on the channels are compressed.
     pub compress: bool,

@@ -1,5 +1,4 @@
-//! Conformance tests for [`NativeStreams`](crate::NativeStreams), the file system's own send streams, in the pools that
-//! have them.
+//! Conformance tests for [`NativeStreams`], the file system's own send streams, in the pools that have them.
 //!
 //! Streams are received by a build: a volume under construction, which is not visible in the pool before `finish`.
 //! `build` takes the new volume and the base snapshot, if any. `send` takes the volume, the base snapshot, if any, and

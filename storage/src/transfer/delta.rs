@@ -67,7 +67,7 @@ pub enum ReceiverContent<'a> {
     Nothing,
     /// The receiver has this state, which the sender has too.
     Tree(State),
-    /// The receiver has the content that it [describes](describe) in this stream.
+    /// The receiver has the content that it [describes](describe()) in this stream.
     Described(&'a mut (dyn AsyncRead + Send + Unpin)),
     /// Used to verify a restored backup: the stream describes the original volume, and the sender's state is the
     /// restored one. Security labels, file flags and nested subvolumes are not compared, because they depend on the
@@ -182,7 +182,7 @@ pub async fn describe(state: State, out: &mut (dyn AsyncWrite + Send + Unpin)) -
     describe_with(state, Options::default(), out, pending()).await
 }
 
-/// Like [`describe`], for a snapshot. If the pool can tell which parts of a disk have changed, this also writes an
+/// Like [`describe()`], for a snapshot. If the pool can tell which parts of a disk have changed, this also writes an
 /// extent map (a cache of the disk's checksums) to `map`. It then reads only the parts that have changed since
 /// `earlier_map`, which is a previously written map or empty.
 pub async fn describe_since(
