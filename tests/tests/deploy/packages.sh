@@ -115,9 +115,11 @@ if [ -n "${FAULTS:-}" ]; then
     guest=$(pid_of m1 db)
     on m1 'basaltd --save-state /root/state; systemctl stop basaltd; rm -r /var/lib/basalt/{raft,identity}
         basaltd --restore-state /root/state; systemctl start basaltd' >/dev/null
-    # Its answer waits for a pass over the networks, in which unknown interfaces could be taken for leftovers.
-    eventually on m1 'basalt -q network set basaltbr0 dns.domain=restored'
+    # The refusal follows the agent's first pass over the networks, in which unknown interfaces could be taken for leftovers.
+    eventually on m1 '{ ! basalt -q network set basaltbr0 dns.domain=restored; } 2>&1 | grep "that the cluster does not know"'
     eventually on m1 'basalt -q recover --yes; basalt exec db -- true'
+    # Its answer waits for a complete pass.
+    eventually on m1 'basalt -q network set basaltbr0 dns.domain=recovered'
     eventually has_network
     same "the guest's process" "$guest" "$(pid_of m1 db)"
 fi
