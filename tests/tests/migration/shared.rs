@@ -220,7 +220,7 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     std::fs::create_dir_all(elsewhere.join("basalt")).unwrap();
     std::fs::write(elsewhere.join("basalt/one-kernel"), "").unwrap();
     let (source, keys) = match storage {
-        Storage::Ceph(_) => ("elsewhere".into(), " ceph.osd.pg_num=4"),
+        Storage::Ceph(_) => ("elsewhere".into(), " ceph.osd.pg_num=4 ceph.user.name=admin"),
         Storage::Directory(_) => (elsewhere.to_string_lossy(), ""),
     };
     for node in &bed.nodes {
@@ -235,7 +235,8 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
         assert_eq!(exec(&cli, name, "md5sum < /root/data"), sum, "{name}");
         incus(&format!("stop {name} --force"));
     };
-    incus("storage volume create default data size=16MiB");
+    // It has no size, because the `dir` pool to which it moves could not enforce one.
+    incus("storage volume create default data");
     let to = format!("--destination-target={}", second.name);
     let refusal = first.basalt(&["storage", "volume", "move", "default/data", "default/data", &to]).unwrap_err();
     assert!(format!("{refusal:#}").contains("any member can use"), "{refusal:#}");
@@ -262,10 +263,13 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     incus("start c1");
     exec(&cli, "c1", "head -c 100000000 /dev/zero > /root/large && rm /root/large");
     incus("stop c1 --force");
-    for pool in ["local", "other", "default"] {
-        incus(&format!("move c1 --storage {pool}"));
+    // A container in a `dir` pool cannot have a size.
+    for (pool, size) in [("local", ""), ("other", "256MiB")] {
+        basalt(first, &format!("move c1 --storage {pool} --device root,size={size}"));
         check("c1");
     }
+    incus("move c1 --storage default");
+    check("c1");
     incus("start c1");
     incus("snapshot restore c1 s1");
     exec(&cli, "c1", "head -c 100000000 /dev/zero > /root/large && rm /root/large");
@@ -341,6 +345,8 @@ fn a_vm_is_migrated_copied_and_survives_its_frozen_member(driver: &str) {
     incus("stop v1 --force");
     incus("config device remove v1 cd data");
     incus("copy v1 copied");
+    // In a local pool, failover needs a standby copy.
+    incus("config unset v1 replication.failover");
     incus("move v1 --storage local");
     for name in ["v1", "copied"] {
         incus(&format!("start {name}"));
