@@ -97,8 +97,9 @@ fn ages(bed: &Testbed) -> Result<Sample> {
 fn lose(bed: &Testbed, lease: Duration) -> Result<Duration> {
     let lost = owner(bed)?;
     let api = migration::beside(bed, lost);
-    migration::wait_for_guard(lost)?;
+    // In this order: the container is guarded only once an online member can take it over.
     migration::wait_for_copy(&api, NAME)?;
+    migration::wait_for_guard(lost)?;
     let begun = Instant::now();
     lost.lose_power()?;
     let successor = migration::successor(bed, &api, NAME, lost)?;
