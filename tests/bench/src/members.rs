@@ -48,6 +48,7 @@ pub fn measure(report: &mut Report) -> Result<()> {
         let figure = format!("CPU that a member adds to a commit, {} to {}, 1 client", smaller.members, larger.members);
         report.note(&figure, &Sample::one(each), "ms");
     }
+    report.remark("The clusters of 10 and 30 members have five voters, which is the default from seven members.");
     Ok(())
 }
 
