@@ -253,13 +253,12 @@ mod tests {
     fn a_new_agent_continues_from_the_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("traffic.json");
-        let now = ("boot", 203_001);
         let mut counts = Counts::load(&file);
         read(&mut counts, "first", 203_001, 5, 0);
         read(&mut counts, "first", 203_001, 5, 100);
         counts.save(&file).unwrap();
         read(&mut counts, "first", 203_001, 5, 250);
-        assert_eq!(read(&mut Counts::load(&file), now, 5, 300), 300);
+        assert_eq!(read(&mut Counts::load(&file), "first", 203_001, 5, 300), 300);
         std::fs::write(&file, "{").unwrap();
         assert_eq!(Counts::load(&file), Counts::default());
     }
