@@ -103,6 +103,16 @@ fn vms_get_cpu_models_in_a_vm() {
     hardware("models", Kind::Kvm).unwrap();
 }
 
+/// In the first tier, because any new compiler or library can add a system call that the monitor's filters refuse.
+#[test]
+fn the_monitor_boots_a_guest_if_this_host_has_kvm() {
+    if facility::microvms().is_none() {
+        let suites = std::env::current_exe().unwrap();
+        let output = host::run(&[&suites.to_string_lossy(), "--ignored", "deep::monitor::a_guest_ends"]).unwrap();
+        assert!(output.contains("1 passed"), "{output}");
+    }
+}
+
 /// The tests of `basalt-vmm` that need KVM. The first tier runs the unit test among them if this host has KVM.
 #[test]
 #[ignore = "make deep"]

@@ -45,6 +45,8 @@ const COMMON_CALLS: &[c_long] = &[
     SYS_getrandom,
     // Since 2.41, glibc blocks signals during a thread's first call of `getrandom`.
     SYS_rt_sigprocmask,
+    // Rust's standard library records the main thread's ID on demand, for example when it first waits on a channel.
+    SYS_gettid,
     SYS_exit_group,
 ];
 const SOCKET_CALLS: &[c_long] = &[SYS_accept4, SYS_recvfrom, SYS_sendto];

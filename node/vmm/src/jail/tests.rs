@@ -37,6 +37,7 @@ fn a_thread_cannot_leave_its_role() {
                 nix::sys::signal::SigSet::thread_get_mask().unwrap();
                 assert_eq!(sys::fill_random(&mut [0; 16]), 16);
             }
+            "thread-id" => assert!(nix::unistd::gettid().as_raw() > 0),
             _ => drop(nix::unistd::execv(c"/bin/true", &[c"true"])),
         }
         sys::exit_with_error("it was allowed");
@@ -51,11 +52,17 @@ fn a_thread_cannot_leave_its_role() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     for role in ["Control", "Processor", "Serial", "Disk", "Network", "Vsock", "Share", "SelfContained"] {
-        for (attempt, call) in
-            [("open", 257), ("network", 41), ("ioctl", 16), ("exec", 59), ("discard", 16), ("random", 0)]
-        {
+        for (attempt, call) in [
+            ("open", 257),
+            ("network", 41),
+            ("ioctl", 16),
+            ("exec", 59),
+            ("discard", 16),
+            ("random", 0),
+            ("thread-id", 0),
+        ] {
             let wanted = match (role, attempt) {
-                ("Share", "open") | ("Disk", "discard") | (_, "random") => "it was allowed\n".to_owned(),
+                ("Share", "open") | ("Disk", "discard") | (_, "random" | "thread-id") => "it was allowed\n".to_owned(),
                 _ => format!("the monitor made system call {call}, which its thread may not make\n"),
             };
             assert_eq!(reported(&format!("{role} {attempt}")), wanted, "{role} {attempt}");
