@@ -7,6 +7,7 @@
 //! ```
 //! For a storage volume, rsync sees only `<volume>/rootfs`, as `/volume`.
 
+use std::ffi::OsString;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -92,7 +93,22 @@ async fn with_volume_tree(
 }
 
 fn store_error(error: &io::Error) -> StepError {
-    StepError::Host(format!("cannot store data that belongs to the instance: {error}"))
+    let message = format!("cannot store data that belongs to the instance: {error}");
+    if error.kind() == io::ErrorKind::InvalidData { StepError::Refused(message) } else { StepError::Host(message) }
+}
+
+fn limit_error(path: &Path, excess: &str) -> io::Error {
+    let message = format!("{} has more than {excess}. Reduce it on the other server, and try again", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// Returns the names in a directory whose files are all kept.
+fn names_in(staging: &Tree, directory: &Path) -> io::Result<Vec<OsString>> {
+    let entries = staging.read_dir(directory)?;
+    if entries.len() > MAX_FILES {
+        return Err(limit_error(directory, &format!("{MAX_FILES} files")));
+    }
+    Ok(entries.into_iter().map(|entry| entry.name).collect())
 }
 
 fn remove_staging(volume: &Tree) -> io::Result<()> {
@@ -107,8 +123,8 @@ fn keep_image_metadata(volume: &Tree) -> io::Result<()> {
     volume.remove_all(TEMPLATES)?;
     if staging.stat(TEMPLATES).is_ok_and(|attributes| attributes.kind == NodeKind::Dir) {
         volume.mkdir(TEMPLATES, 0o755)?;
-        for entry in staging.read_dir(TEMPLATES)?.into_iter().take(MAX_FILES) {
-            copy(&staging, &Path::new(TEMPLATES).join(entry.name), volume)?;
+        for name in names_in(&staging, Path::new(TEMPLATES))? {
+            copy(&staging, &Path::new(TEMPLATES).join(name), volume)?;
         }
     }
     remove_staging(volume)
@@ -118,17 +134,17 @@ fn keep_image_metadata(volume: &Tree) -> io::Result<()> {
 fn keep_firmware_state(volume: &Tree) -> io::Result<()> {
     let staging = volume.subtree(STAGING_DIRECTORY)?;
     let state = Path::new(STATE_DIRECTORY);
-    for entry in volume.read_dir(STAGING_DIRECTORY)?.into_iter().take(MAX_FILES) {
-        let path = Path::new(&entry.name);
-        if is_uefi_variables_file(entry.name.as_bytes()) {
+    for name in names_in(volume, Path::new(STAGING_DIRECTORY))? {
+        let path = Path::new(&name);
+        if is_uefi_variables_file(name.as_bytes()) {
             make_directory(volume, state)?;
             copy_as(&staging, path, volume, &state.join(path))?;
-        } else if is_tpm_directory(entry.name.as_bytes()) && staging.stat(path)?.kind == NodeKind::Dir {
+        } else if is_tpm_directory(name.as_bytes()) && staging.stat(path)?.kind == NodeKind::Dir {
             let tpm = state.join(VM_TPM_DIRECTORY);
             make_directory(volume, state)?;
             make_directory(volume, &tpm)?;
-            for file in staging.read_dir(path)?.into_iter().take(MAX_FILES) {
-                copy_as(&staging, &path.join(&file.name), volume, &tpm.join(&file.name))?;
+            for file_name in names_in(&staging, path)? {
+                copy_as(&staging, &path.join(&file_name), volume, &tpm.join(&file_name))?;
             }
         }
     }
@@ -143,10 +159,17 @@ fn copy(from: &Tree, path: &Path, to: &Tree) -> io::Result<()> {
     copy_as(from, path, to, path)
 }
 
-/// Copies a regular file within the size limit, and skips anything else.
+/// Copies a regular file, and skips anything else. A file over the size limit is an error.
 fn copy_as(from: &Tree, path: &Path, to: &Tree, new_path: &Path) -> io::Result<()> {
-    if !from.stat(path).is_ok_and(|attributes| attributes.kind == NodeKind::File && attributes.size <= MAX_FILE_SIZE) {
+    if !from.exists(path)? {
         return Ok(());
+    }
+    let attributes = from.stat(path)?;
+    if attributes.kind != NodeKind::File {
+        return Ok(());
+    }
+    if attributes.size > MAX_FILE_SIZE {
+        return Err(limit_error(path, &format!("{} MiB", MAX_FILE_SIZE >> 20)));
     }
     let mut content = Vec::new();
     from.open_file(path)?.take(MAX_FILE_SIZE).read_to_end(&mut content)?;
@@ -176,6 +199,30 @@ mod tests {
         };
         assert_eq!(names(directory.path()), [METADATA, TEMPLATES]);
         assert_eq!(names(&directory.path().join(TEMPLATES)), ["hosts.tpl"]);
+    }
+
+    #[test]
+    fn files_beyond_the_limits_are_refused_instead_of_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let volume = Tree::open(directory.path()).unwrap();
+        let templates = directory.path().join(STAGING_DIRECTORY).join(TEMPLATES);
+        std::fs::create_dir_all(&templates).unwrap();
+        let refusal = || match store_error(&keep_image_metadata(&volume).unwrap_err()) {
+            StepError::Refused(message) => message,
+            other => panic!("{other:?}"),
+        };
+
+        std::fs::File::create(templates.join("large.tpl")).unwrap().set_len(MAX_FILE_SIZE + 1).unwrap();
+        assert!(refusal().contains("templates/large.tpl has more than 4 MiB"));
+
+        for number in 0..MAX_FILES {
+            std::fs::write(templates.join(format!("{number}.tpl")), "").unwrap();
+        }
+        assert!(refusal().contains("templates has more than 1000 files"));
+
+        std::fs::remove_file(templates.join("large.tpl")).unwrap();
+        keep_image_metadata(&volume).unwrap();
+        assert_eq!(volume.read_dir(TEMPLATES).unwrap().len(), MAX_FILES);
     }
 
     #[test]
