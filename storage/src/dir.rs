@@ -49,7 +49,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use basalt_layers::Engine;
+use basalt_layers::LayerSwitcher;
 use basalt_model::{MemberName, PoolName, keys};
 use basalt_runtime::{CommandRunner, block_in_place, fs, spawn_blocking};
 
@@ -329,7 +329,7 @@ struct DirStoreInner {
     device_number: Option<u64>,
     runner: Arc<dyn CommandRunner>,
     /// Switches running VMs to new qcow2 layers.
-    engine: Option<Arc<dyn Engine>>,
+    layer_switcher: Option<Arc<dyn LayerSwitcher>>,
     /// Serialises the changes of each volume's chains of qcow2 layers.
     chain_locks: ChainLocks,
     /// Number of the next directory in `tmp`.

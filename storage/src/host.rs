@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use basalt_layers::Engine;
+use basalt_layers::LayerSwitcher;
 use basalt_model::{MemberName, PoolName};
 use basalt_runtime::CommandRunner;
 
@@ -17,9 +17,9 @@ pub struct StorageHost {
     /// The member's name, which is recorded in its pools. One host may run several members, each with its own state
     /// directory and pools.
     pub member_name: MemberName,
-    /// The hypervisor interface, which makes a running VM write to a new top layer of its qcow2 disk. If it is `None`,
-    /// a layer that a VM writes to cannot be made read-only.
-    pub engine: Option<Arc<dyn Engine>>,
+    /// Makes a running VM write to a new top layer of its qcow2 disk, so that the former top layer can become a
+    /// snapshot. `None` if this host has no QEMU driver.
+    pub layer_switcher: Option<Arc<dyn LayerSwitcher>>,
 }
 
 impl StorageHost {

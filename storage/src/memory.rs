@@ -119,7 +119,7 @@ mod tests {
             state_dir: state_dir.into(),
             runner: runner.clone(),
             member_name: member.clone(),
-            engine: None,
+            layer_switcher: None,
         };
         let pool = PoolName::new("fast").unwrap();
         let at = |state_dir: &Path, place: &str| LocationRecord::new(&host(state_dir), &pool, &state_dir.join(place));

@@ -21,7 +21,7 @@ impl StorageHost {
         let state_dir = state_id::normalise(state_dir);
         let member = state_id::ensure_state_dir_name(&state_dir)
             .map_err(|error| Error::io(state_dir.display().to_string(), "identify state directory", error))?;
-        Ok(StorageHost { state_dir, runner, member_name: member, engine: None })
+        Ok(StorageHost { state_dir, runner, member_name: member, layer_switcher: None })
     }
 
     /// Gives a state directory the name of a lost one, so that it can open the lost directory's pools. A directory that

@@ -33,7 +33,12 @@ use shifting::shifted_volumes;
 
 fn host(state_dir: &Path) -> StorageHost {
     let member = MemberName::new(format!("t{}", std::process::id())).unwrap();
-    StorageHost { state_dir: state_dir.to_owned(), runner: Arc::new(HostRunner), member_name: member, engine: None }
+    StorageHost {
+        state_dir: state_dir.to_owned(),
+        runner: Arc::new(HostRunner),
+        member_name: member,
+        layer_switcher: None,
+    }
 }
 
 fn pool(name: &str) -> PoolName {

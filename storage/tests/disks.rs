@@ -43,7 +43,7 @@ impl Setup {
             state_dir: dir.path().to_owned(),
             runner: Arc::new(HostRunner),
             member_name: member,
-            engine: None,
+            layer_switcher: None,
         };
         let pool = open_pool(&host, &PoolName::new("p").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap();
         Some(Setup { images: ImageStore::new(dir.path().join("images")), pool, dir })

@@ -153,7 +153,7 @@ async fn a_full_pool_says_so() {
             state_dir: dir.path().to_owned(),
             runner: Arc::new(HostRunner),
             member_name: MemberName::new("n1").unwrap(),
-            engine: None,
+            layer_switcher: None,
         };
         let config = BTreeMap::from([("source".to_owned(), small.to_str().unwrap().to_owned())]);
         let store = open_pool(&host, &PoolName::new("small").unwrap(), PoolKind::Dir, &config).await?;
@@ -234,7 +234,7 @@ async fn unpacked_images_leave_a_reserve_in_their_pool() {
     }
     let runner = Arc::new(HostRunner);
     let member = MemberName::new("n1").unwrap();
-    let host = StorageHost { state_dir: small.path().to_owned(), runner, member_name: member, engine: None };
+    let host = StorageHost { state_dir: small.path().to_owned(), runner, member_name: member, layer_switcher: None };
     let mut outcomes = Vec::new();
     for (fp, files) in &images {
         let unpack = async {

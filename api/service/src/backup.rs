@@ -276,7 +276,7 @@ pub async fn export(
             backup.options.compression = Compression::None;
             backup.options.uses_native_stream = false;
             let volume_export = plan_export(&call.view, Volume::custom(&call.view, volume), backup)?;
-            export_plan.index.enclosed.push(volume_export.index.clone());
+            export_plan.index.enclosed_volume_indexes.push(volume_export.index.clone());
             export_plan.volume_exports.push(volume_export);
         }
     }

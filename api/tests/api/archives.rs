@@ -108,7 +108,7 @@ impl BackupFile for File {
             let rest: Rest = BufReader::new(Box::new(std::io::Cursor::new(states.into_bytes())));
             Box::new(File { index: index.clone(), rest, cluster: self.cluster.clone(), _decoder: Arc::default() })
         };
-        self.index.enclosed.iter().map(file).collect()
+        self.index.enclosed_volume_indexes.iter().map(file).collect()
     }
 
     fn restore(

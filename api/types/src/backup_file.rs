@@ -52,9 +52,9 @@ pub struct Index {
     /// Identifies the storage volumes that the instance and its snapshots referred to. Earlier releases omit it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub volume_ids: Vec<String>,
-    /// The index of each volume in `volumes`, if this file also contains the volumes' backups.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub enclosed: Vec<Index>,
+    /// If this file also contains the backup files of the volumes in `volumes`: the `index.yaml` of each of them.
+    #[serde(rename = "enclosed", skip_serializing_if = "Vec::is_empty")]
+    pub enclosed_volume_indexes: Vec<Index>,
     /// The addresses that networks had assigned to the instance, by interface.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<String, Ipv4Addr>,

@@ -117,7 +117,7 @@ mod tests {
             state_dir,
             runner: Arc::new(HostRunner),
             member_name: member,
-            engine: None,
+            layer_switcher: None,
         }));
         let web = testing::instance("web");
         let now = Moment::now(&Clock::default());

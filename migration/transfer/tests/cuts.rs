@@ -42,7 +42,7 @@ impl Member {
             state_dir: dir.path().to_owned(),
             runner: Arc::new(HostRunner),
             member_name: MemberName::new("node1").unwrap(),
-            engine: None,
+            layer_switcher: None,
         };
         let store = match kind {
             PoolKind::Dir => open_pool(&host, &PoolName::new("plain").unwrap(), kind, &BTreeMap::new()).await.unwrap(),

@@ -65,7 +65,7 @@ async fn run(kind: PoolKind) {
         state_dir: dir.path().to_owned(),
         runner: Arc::new(HostRunner),
         member_name: member,
-        engine: None,
+        layer_switcher: None,
     };
     let config = BTreeMap::from([("size".to_owned(), "2GiB".to_owned())]);
     let names = ["near", "far"].map(|name| PoolName::new(name).unwrap());

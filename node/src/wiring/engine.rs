@@ -73,8 +73,8 @@ pub(super) fn build(
 impl Engines {
     /// Creates the pools of this host, and connects them with the QEMU driver.
     pub(super) fn create_pools(&self, host: StorageHost) -> Arc<Pools> {
-        let engine = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::Engine>);
-        let pools = Arc::new(Pools::new(StorageHost { engine, ..host }));
+        let layer_switcher = self.qemu.clone().map(|qemu| qemu as Arc<dyn basalt_layers::LayerSwitcher>);
+        let pools = Arc::new(Pools::new(StorageHost { layer_switcher, ..host }));
         if let Some(qemu) = &self.qemu {
             qemu.set_disk_clients(pools.disk_clients());
         }

@@ -157,7 +157,7 @@ impl Node {
             state_dir: self.dir.path().to_owned(),
             runner: runner.clone(),
             member_name: MemberName::new("node1").unwrap(),
-            engine: None,
+            layer_switcher: None,
         }));
         let vms = FakeDriver::for_engine(self.vms.clone(), Engine::Qemu);
         let stays = self.stays.clone();
@@ -318,7 +318,8 @@ impl Node {
     pub(crate) async fn store(&self) -> Store {
         let runner = Arc::new(HostRunner);
         let member = MemberName::new("node1").unwrap();
-        let host = StorageHost { state_dir: self.dir.path().to_owned(), runner, member_name: member, engine: None };
+        let host =
+            StorageHost { state_dir: self.dir.path().to_owned(), runner, member_name: member, layer_switcher: None };
         open_pool(&host, &PoolName::new("default").unwrap(), PoolKind::Dir, &BTreeMap::new()).await.unwrap()
     }
 }

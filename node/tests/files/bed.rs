@@ -157,8 +157,12 @@ impl Bed {
         }
         let runner: Arc<dyn CommandRunner> = Arc::new(HostRunner);
         let member = MemberName::new("node1").unwrap();
-        let host =
-            StorageHost { state_dir: dir.path().to_owned(), runner: runner.clone(), member_name: member, engine: None };
+        let host = StorageHost {
+            state_dir: dir.path().to_owned(),
+            runner: runner.clone(),
+            member_name: member,
+            layer_switcher: None,
+        };
         let pools = Arc::new(Pools::new(host));
         let drivers = basalt_driver::Drivers::new([driver.clone()]);
         let files = NodeFiles { cluster: cluster.clone(), drivers: drivers.clone(), pools: pools.clone() };

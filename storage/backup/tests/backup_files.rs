@@ -47,7 +47,12 @@ async fn store(directory: &Path, test: &str) -> Option<Store> {
 
 fn host(directory: &Path) -> StorageHost {
     let member = MemberName::new("here").unwrap();
-    StorageHost { state_dir: directory.to_owned(), runner: Arc::new(HostRunner), member_name: member, engine: None }
+    StorageHost {
+        state_dir: directory.to_owned(),
+        runner: Arc::new(HostRunner),
+        member_name: member,
+        layer_switcher: None,
+    }
 }
 
 fn plain() -> PoolName {

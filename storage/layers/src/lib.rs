@@ -33,13 +33,13 @@ pub use nodes::{Cache, is_layer_node};
 
 /// The instance driver whose running guests have layers open.
 #[async_trait]
-pub trait Engine: Send + Sync + Debug {
+pub trait LayerSwitcher: Send + Sync + Debug {
     /// Switches the guest of a root volume to the layers that are currently in `list.json`. Idempotent. A guest that
     /// starts concurrently also gets these layers.
     async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError>;
 }
 
-/// The state of a volume's guest after [`Engine::switch_to_listed_layers`].
+/// The state of a volume's guest after [`LayerSwitcher::switch_to_listed_layers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayerSwitch {
     /// The guest uses the listed layers, or is not running.

@@ -35,7 +35,7 @@ impl Hosts {
         let state_dir = self.directory.path().join(format!("node {node}"));
         let runner = Arc::new(Failing::default());
         let member = MemberName::new(format!("n{node}")).unwrap();
-        let storage = StorageHost { state_dir, runner: runner.clone(), member_name: member, engine: None };
+        let storage = StorageHost { state_dir, runner: runner.clone(), member_name: member, layer_switcher: None };
         let script = Arc::new(Script::default());
         let conf = self.conf.clone();
         // All members share one kernel, in which a mapping would outlive the test's Ceph.

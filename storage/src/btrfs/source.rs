@@ -128,7 +128,7 @@ mod tests {
             state_dir: "/s".into(),
             runner: Arc::new(ScriptedRunner::new()),
             member_name: MemberName::new("n1").unwrap(),
-            engine: None,
+            layer_switcher: None,
         };
         let config = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         read(&host, &PoolName::new("fast").unwrap(), &config)

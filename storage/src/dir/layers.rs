@@ -291,8 +291,10 @@ impl DirStoreInner {
     /// Switches the volume's guest to the listed `chain`, checks that no lower layer has a writer, and removes unlisted
     /// files. Returns `Suspended` if the guest cannot switch until it resumes, because its memory was saved.
     fn switch_guest(&self, id: VolumeId, chain: &Chain) -> Result<LayerSwitch, Error> {
-        let switch_result =
-            self.engine.as_ref().map(|engine| Handle::current().block_on(engine.switch_to_listed_layers(id)));
+        let switch_result = self
+            .layer_switcher
+            .as_ref()
+            .map(|switcher| Handle::current().block_on(switcher.switch_to_listed_layers(id)));
         let step = || format!("switch the guest of volume {id} to new layers");
         let layer_switch = switch_result.transpose().map_err(|source| Error::Host {
             location: self.error_context(),

@@ -25,7 +25,7 @@ impl DirStore {
     /// Opens the pool in the existing directory `base`, and removes the incomplete objects that an earlier agent
     /// process has left. Does blocking I/O.
     pub(super) fn open(pool: PoolName, base: &PoolBase, host: StorageHost) -> Result<Self, Error> {
-        let StorageHost { state_dir, runner, engine, .. } = host;
+        let StorageHost { state_dir, runner, layer_switcher, .. } = host;
         let io_error = |error| Error::io(format!("pool {pool}"), "open", error);
         let capabilities = (base.detect_capabilities)(&base.path).map_err(io_error)?;
         let idmap_mounts = filesystem::supports_idmap_mounts(&base.path).map_err(io_error)?;
@@ -38,7 +38,7 @@ impl DirStore {
             is_on_state_disk,
             device_number: device_of(&base.path).ok(),
             runner,
-            engine,
+            layer_switcher,
             chain_locks: Default::default(),
             next_temp_number: Default::default(),
             unused_directories: Default::default(),

@@ -53,7 +53,7 @@ pub(crate) fn build_index(
         project_created_at: None,
         inherited_roots: Vec::new(),
         volume_ids: Vec::new(),
-        enclosed: Vec::new(),
+        enclosed_volume_indexes: Vec::new(),
         addresses: Default::default(),
     };
     if let (Record::Root(instance), Subject::Instance(spec)) = (volume.record, &backup.subject) {

@@ -15,7 +15,7 @@ use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 
 use async_trait::async_trait;
-use basalt_layers::{Cache, Chain, Engine, Layer, LayerSwitch, is_layer_node};
+use basalt_layers::{Cache, Chain, Layer, LayerSwitch, LayerSwitcher, is_layer_node};
 use basalt_model::{InstanceId, VolumeId};
 use basalt_runtime::{BoxError, block_in_place};
 use basalt_vm::process::process_from_pid_file;
@@ -30,7 +30,7 @@ use crate::qmp::{
 };
 
 #[async_trait]
-impl Engine for QemuDriver {
+impl LayerSwitcher for QemuDriver {
     async fn switch_to_listed_layers(&self, volume: VolumeId) -> Result<LayerSwitch, BoxError> {
         let id = InstanceId(volume.0);
         let _lock = self.layer_locks.lock(id).await;

@@ -79,7 +79,7 @@ pub(super) fn list_files(backups: &Arc<dyn Backups>, file: &SharedFile, index: &
             index: index.clone(),
         })
     };
-    index.enclosed.iter().enumerate().map(make_enclosed_file).collect()
+    index.enclosed_volume_indexes.iter().enumerate().map(make_enclosed_file).collect()
 }
 
 struct EnclosedFile {

@@ -148,8 +148,8 @@ fn begin(state: &mut ClusterState, key: Key, id: SnapshotId, started_at: Timesta
             return Err(Rejected::Busy(format!("the last backup to {backup_target} is still being made")));
         }
     }
-    // The id makes the name unique. In the error, `vault` is the stored name of the command's field `backup_target`.
-    let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("vault", error.why))?;
+    // The id makes the name unique.
+    let name = BackupName::new(format!("{backup_target}-{id}")).map_err(|error| invalid("target", error.why))?;
     let options =
         Options { omits_snapshots: true, with_volumes: state.feature_level >= LEVEL_10, ..Options::default() };
     let create =

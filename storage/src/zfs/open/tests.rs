@@ -14,7 +14,8 @@ fn setup(directory: &Path, source: &str) -> (PoolSetup, Arc<ScriptedRunner>) {
     let runner = Arc::new(ScriptedRunner::new());
     runner.on_prefix(&["zpool", "list"], Answer::fail(1, "cannot open 'basalt-n1-fast': no such pool"));
     let member = MemberName::new("n1").unwrap();
-    let host = StorageHost { state_dir: directory.into(), runner: runner.clone(), member_name: member, engine: None };
+    let host =
+        StorageHost { state_dir: directory.into(), runner: runner.clone(), member_name: member, layer_switcher: None };
     let name = PoolName::new("fast").unwrap();
     let mut storage = read_storage(&host, &name, &BTreeMap::new()).unwrap();
     if !source.is_empty() {

@@ -23,7 +23,7 @@ const READ_AHEAD_BYTES: u64 = 256 << 10;
 pub(super) fn find(file: &Path) -> Result<Option<(ExportedFile, Vec<ExportedFile>)>> {
     // `enclosed` is not empty if the instance's file itself contains the volumes.
     let Some((instance_file, index)) =
-        read_index(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed.is_empty())
+        read_index(file).filter(|(_, index)| !index.volumes.is_empty() && index.enclosed_volume_indexes.is_empty())
     else {
         return Ok(None);
     };

@@ -25,6 +25,6 @@ pub(super) async fn member_with_volumes(
     }
     // The index is the description of the instance at the start of the backup file.
     let Some(index) = peek::backup_index(call).await? else { return Ok(None) };
-    let restores_volumes = has_volume_files || !(without_volumes || index.enclosed.is_empty());
+    let restores_volumes = has_volume_files || !(without_volumes || index.enclosed_volume_indexes.is_empty());
     Ok(member_owning_volumes(&call.view, project, &index, restores_volumes, call.local_member_id()))
 }
