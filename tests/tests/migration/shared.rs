@@ -247,6 +247,10 @@ fn containers_are_copied_resized_backed_up_and_change_pools(driver: &str) {
     for volume in ["data", "stock"] {
         incus(&format!("storage volume delete local {volume} --target {}", second.name));
     }
+    incus("storage volume create default sized size=16MiB");
+    basalt(first, "storage volume move default/sized other/sized");
+    assert_eq!(incus("storage volume get other sized size").trim(), "16MiB");
+    incus("storage volume delete other sized");
     incus("snapshot create c1 s1");
     incus("copy c1 here");
     incus(&format!("copy c1 there --target {}", second.name));
