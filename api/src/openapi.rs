@@ -5,7 +5,7 @@
 //! ```
 //! A new wire type needs `#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]`. If a type in another module
 //! has the same name, add `schemars(rename = "ThingPut")`.
-//! Then run `WRITE_GOLDEN=1 cargo test --workspace --lib openapi`.
+//! Then run `WRITE_GOLDEN=1 cargo nextest run --workspace --lib openapi::`.
 //!
 //! This module is compiled only for tests, so that the program contains neither the schemas nor their library.
 

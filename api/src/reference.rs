@@ -72,7 +72,7 @@ mod tests {
     fn page() -> String {
         let mut page = String::from(
             "# Configuration keys\n\n\
-             <!-- Generated from raft/schema/src/keys: WRITE_GOLDEN=1 cargo test -p basalt-api --lib reference -->\n\n\
+             <!-- Generated from raft/schema/src/keys, as architecture.md describes. -->\n\n\
              A name that ends in `*` is a family. An empty value is the same as none. *Live* keys reach a running\n\
              guest at once, others when it starts next.\n\n\
              If another key of a device changes, a running container gets the changed device at once. It gets a new\n\

@@ -288,6 +288,7 @@ fn query_parameter(parameter: Parameter) -> Value {
             json!({"enum": ["basalt", "incus", "lxd"]}),
             "Naming convention; by default chosen by the user agent.",
         ),
+        Parameter::OptionalPath => ("path", string_schema(), "Name of a template."),
         Parameter::Path => ("path", string_schema(), "Path in the guest, or name of a template."),
         Parameter::Project => ("project", string_schema(), "The project; `default` when absent."),
         Parameter::Range => ("range", json!({"enum": ["hour", "day", "month", "year"]}), "hour when absent."),
@@ -302,7 +303,6 @@ fn query_parameter(parameter: Parameter) -> Value {
         Parameter::Secret => ("secret", string_schema(), "Secret that grants access without a trusted certificate."),
         Parameter::Server => ("server", string_schema(), "HTTPS URL of the server."),
         Parameter::Target => ("target", string_schema(), "The target member."),
-        Parameter::Template => ("path", string_schema(), "Name of a template."),
         Parameter::Timeout => ("timeout", json!({"type": "integer"}), "Seconds; a negative value waits indefinitely."),
         Parameter::Type => ("type", string_schema(), "Comma-separated types."),
     };

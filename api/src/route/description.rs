@@ -72,6 +72,8 @@ pub(crate) enum Parameter {
     Object,
     /// `project` as a filter: without it, all visible projects are included.
     OnlyProject,
+    /// `path` as the name of a template, on a route that lists the templates without it.
+    OptionalPath,
     Path,
     Port,
     Project,
@@ -85,7 +87,6 @@ pub(crate) enum Parameter {
     ShareDisks,
     Since,
     Target,
-    Template,
     Timeout,
     Type,
     WithoutVolumes,
@@ -188,7 +189,7 @@ impl Route {
     }
 
     /// Returns an object with an ETag.
-    pub(crate) fn returns_editable<T: WireType>(self) -> Self {
+    pub(crate) fn returns_with_etag<T: WireType>(self) -> Self {
         self.with_response(ResponseKind::Object { schema: SchemaSource::of::<T>(), editable: true })
     }
 
@@ -209,7 +210,7 @@ impl Route {
     }
 
     /// Changes an object before responding, if it still matches `If-Match`.
-    pub(crate) fn edits_object(mut self) -> Self {
+    pub(crate) fn edits_with_if_match(mut self) -> Self {
         self.description.accepts_if_match = true;
         self.with_response(ResponseKind::Done)
     }

@@ -93,7 +93,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
         Route::get(&collection_path, Access::Trusted, Need::Nothing, list, "Identities of one kind.")
             .lists::<wire::Identity>(),
         Route::get(&object_path, Access::Trusted, Need::Nothing, get, "An identity, by id or name.")
-            .returns_editable::<wire::Identity>(),
+            .returns_with_etag::<wire::Identity>(),
         Route::put(
             &object_path,
             Access::Unrestricted,
@@ -104,7 +104,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
         // Retries the request if a concurrent change conflicts with it.
         .merges_changes()
         .takes_json::<wire::IdentityPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             &object_path,
             Access::Unrestricted,
@@ -113,7 +113,7 @@ fn identity_routes(method: Method) -> Vec<Route> {
             "Adds an identity to groups, or disables it.",
         )
         .takes_json::<wire::IdentityPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::delete(
             &object_path,
             access,
@@ -134,14 +134,14 @@ fn group_routes() -> Vec<Route> {
             .takes_json::<wire::Group>()
             .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A group of identities.")
-            .returns_editable::<wire::Group>(),
+            .returns_with_etag::<wire::Group>(),
         Route::put(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, put, "Replaces the permissions of a group.")
             .merges_changes()
             .takes_json::<wire::GroupPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, patch, "Adds permissions to a group.")
             .takes_json::<wire::GroupPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::ManageTenants, rename, "Renames a group.")
             .takes_json::<Rename>()
             .returns_created(),
@@ -173,13 +173,13 @@ fn provider_group_routes() -> Vec<Route> {
         .takes_json::<wire::ProviderGroup>()
         .returns_created(),
         Route::get(OBJECT_PATH, Access::Unrestricted, Need::ViewCluster, get, "A mapping.")
-            .returns_editable::<wire::ProviderGroup>(),
+            .returns_with_etag::<wire::ProviderGroup>(),
         Route::put(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, put, "Replaces the groups of a mapping.")
             .takes_json::<wire::ProviderGroup>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, patch, "Adds groups to a mapping.")
             .takes_json::<wire::ProviderGroup>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a mapping.")
             .takes_json::<Rename>()
             .returns_created(),

@@ -32,7 +32,7 @@ fn target_routes() -> Vec<Route> {
         .takes_json::<wire::Post>()
         .returns_created(),
         Route::get("/{name}", Access::Unrestricted, Need::ViewCluster, get, "A backup target.")
-            .returns_editable::<wire::BackupTarget>(),
+            .returns_with_etag::<wire::BackupTarget>(),
         Route::put(
             "/{name}",
             Access::Unrestricted,
@@ -41,10 +41,10 @@ fn target_routes() -> Vec<Route> {
             "Replaces the configuration of a backup target.",
         )
         .takes_json::<Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch("/{name}", Access::Unrestricted, Need::EditCluster, patch, "Changes a backup target.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(
             "/{name}",
             Access::Unrestricted,

@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .starts_operation(),
         // A client whose rights are limited to projects can see and renew only its own certificate.
         Route::get(OBJECT_PATH, Access::Trusted, Need::Nothing, get, "A certificate.")
-            .returns_editable::<wire::Certificate>(),
+            .returns_with_etag::<wire::Certificate>(),
         Route::put(
             OBJECT_PATH,
             Access::Trusted,
@@ -35,11 +35,11 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .serialized_on_leader("certificates")
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(OBJECT_PATH, Access::Trusted, Need::Nothing, update, "Changes a certificate.")
             .serialized_on_leader("certificates")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, delete, "Removes a trusted certificate.")
             .returns_nothing(),
     ]

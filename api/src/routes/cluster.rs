@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Membership of this server in a cluster.",
         )
         .served_on_unix_socket_without_cluster()
-        .returns_editable::<Cluster>(),
+        .returns_with_etag::<Cluster>(),
         Route::put("/1.0/cluster", Access::Unrestricted, Need::EditCluster, put, "Creates, joins or leaves a cluster.")
             .served_on_unix_socket_without_cluster()
             .takes_json::<Put>()

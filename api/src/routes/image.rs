@@ -28,15 +28,15 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::get("/1.0/remote-images", Access::Trusted, Need::Edit, list_remote, "Images of a simplestreams server.")
             .with_parameters(&[Parameter::Server])
             .returns::<Vec<wire::Image>>(),
-        Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_editable::<wire::Image>(),
+        Route::get(OBJECT_PATH, Access::Public, Need::Nothing, get, "An image.").returns_with_etag::<wire::Image>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, put, "Replaces the editable fields of an image.")
             .serialized_on_leader("images")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, patch, "Changes an image.")
             .serialized_on_leader("images")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_IMAGES, Need::Edit, delete, "Removes an image.").starts_operation(),
         Route::post(
             "/1.0/images/{fingerprint}/refresh",

@@ -54,7 +54,7 @@ fn relative_routes() -> Vec<Route> {
         .lists_by_recursion::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
         Route::get("/{name}", Access::Trusted, Need::View, get, "An instance.")
             .with_parameters(&[Parameter::Recursion])
-            .returns_editable::<basalt_types::instance::Instance>(),
+            .returns_with_etag::<basalt_types::instance::Instance>(),
         // A PUT can also restore a snapshot, which needs only the right that is named here. For an edit, the handler
         // also requires `Need::Edit`.
         Route::put(
@@ -69,7 +69,7 @@ fn relative_routes() -> Vec<Route> {
         Route::patch("/{name}", Access::Trusted, Need::Edit, patch, "Changes an instance.")
             .merges_optimistically()
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(
             "/{name}",
             Access::Trusted,

@@ -30,13 +30,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_created(),
         Route::get("/1.0/networks/{name}", Access::Trusted, Need::View, get, "A network.")
             .with_target_member_parameter()
-            .returns_editable::<wire::Network>(),
+            .returns_with_etag::<wire::Network>(),
         Route::put("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a network's configuration.")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a network.")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post("/1.0/networks/{name}", MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a network.")
             .takes_json::<wire::Rename>()
             .returns_created(),

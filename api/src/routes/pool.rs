@@ -1,8 +1,8 @@
 //! Routes of storage pools.
 //!
 //! A route has a path, the callers that it admits, the right that it needs, a handler and a summary. The chained
-//! methods declare the request and response for the OpenAPI description: `returns_editable` an object with an ETag, and
-//! `edits_object` a change with `If-Match`.
+//! methods declare the request and response for the OpenAPI description: `returns_with_etag` an object with an ETag, and
+//! `edits_with_if_match` a change with `If-Match`.
 
 pub(super) mod volume;
 
@@ -23,7 +23,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .returns_created(),
         Route::get("/1.0/storage-pools/{name}", Access::Trusted, Need::View, get, "A storage pool.")
             .with_target_member_parameter()
-            .returns_editable::<wire::Pool>(),
+            .returns_with_etag::<wire::Pool>(),
         Route::put(
             "/1.0/storage-pools/{name}",
             Access::Unrestricted,
@@ -33,7 +33,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .with_target_member_parameter()
         .takes_json::<Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/storage-pools/{name}",
             Access::Unrestricted,
@@ -43,7 +43,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .with_target_member_parameter()
         .takes_json::<Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::delete("/1.0/storage-pools/{name}", Access::Unrestricted, Need::EditCluster, delete, "Removes a pool.")
             .returns_nothing(),
         Route::get(

@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_created(),
         Route::get("/1.0/profiles/{name}", Access::Trusted, Need::View, get, "A profile.")
             .in_project()
-            .returns_editable::<wire::Profile>(),
+            .returns_with_etag::<wire::Profile>(),
         Route::put(
             "/1.0/profiles/{name}",
             Access::ProjectWithOwn(ProjectFeature::Profiles),
@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .in_project()
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/profiles/{name}",
             Access::ProjectWithOwn(ProjectFeature::Profiles),
@@ -46,7 +46,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .in_project()
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::post(
             "/1.0/profiles/{name}",
             Access::ProjectWithOwn(ProjectFeature::Profiles),

@@ -20,13 +20,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_json::<wire::Project>()
             .returns_created(),
         Route::get("/1.0/projects/{name}", Access::Trusted, Need::View, get, "A project.")
-            .returns_editable::<wire::Project>(),
+            .returns_with_etag::<wire::Project>(),
         Route::put("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, put, "Replaces a project.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, patch, "Changes a project.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post("/1.0/projects/{name}", Access::Unrestricted, Need::ManageTenants, rename, "Renames a project.")
             .takes_json::<Rename>()
             .starts_operation(),

@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_without_cluster()
             .in_project()
             .with_target_member_parameter()
-            .returns_editable::<Server>(),
+            .returns_with_etag::<Server>(),
         // `PUT` unsets each current key that the request omits. Like `PATCH`, it therefore depends on the current
         // configuration, and `merges_changes` makes it run again if a concurrent change conflicts with it.
         Route::put("/1.0", Access::Unrestricted, Need::EditCluster, put, "Replaces the configuration of the cluster.")
@@ -50,7 +50,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .served_on_unix_socket_without_cluster()
             .with_target_member_parameter()
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(
             "/1.0",
             Access::Unrestricted,
@@ -61,7 +61,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .served_on_unix_socket_without_cluster()
         .with_target_member_parameter()
         .takes_json::<Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::get(
             "/1.0/metadata/configuration",
             Access::Public,

@@ -17,15 +17,15 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_json::<wire::Group>()
             .returns_created(),
         Route::get("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::ViewCluster, get, "A group.")
-            .returns_editable::<wire::Group>(),
+            .returns_with_etag::<wire::Group>(),
         Route::put("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, put, "Replaces a group.")
             .serialized_on_leader("groups")
             .takes_json::<wire::GroupPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, patch, "Changes a group.")
             .serialized_on_leader("groups")
             .takes_json::<wire::GroupPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post("/1.0/cluster/groups/{name}", Access::Unrestricted, Need::EditCluster, rename, "Renames a group.")
             .takes_json::<Rename>()
             // A rename responds like a creation: with status 201 and the new URL.

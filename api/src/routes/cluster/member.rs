@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::MemberName>()
         .starts_operation(),
         Route::get(OBJECT_PATH, Access::Unrestricted, Need::ViewCluster, get, "A member.")
-            .returns_editable::<wire::Member>(),
+            .returns_with_etag::<wire::Member>(),
         Route::put(
             OBJECT_PATH,
             Access::Unrestricted,
@@ -37,11 +37,11 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .serialized_on_leader(MEMBERS_LOCK)
         .takes_json::<wire::MemberPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, patch, "Changes a member.")
             .serialized_on_leader(MEMBERS_LOCK)
             .takes_json::<wire::MemberPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(OBJECT_PATH, Access::Unrestricted, Need::EditCluster, rename, "Renames a member.")
             .takes_json::<wire::MemberName>()
             // A rename responds like a creation: 201, with the new URL in `Location`.

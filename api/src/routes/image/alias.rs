@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Alias>()
         .returns_created(),
         Route::get("/1.0/images/aliases/{name}", Access::Public, Need::Nothing, get, "An alias.")
-            .returns_editable::<wire::Alias>(),
+            .returns_with_etag::<wire::Alias>(),
         Route::put(
             "/1.0/images/aliases/{name}",
             Access::ProjectWithOwn(ProjectFeature::Images),
@@ -35,7 +35,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .serialized_on_leader("aliases")
         .takes_json::<wire::AliasPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/images/aliases/{name}",
             Access::ProjectWithOwn(ProjectFeature::Images),
@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
         )
         .serialized_on_leader("aliases")
         .takes_json::<wire::AliasPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::post(
             "/1.0/images/aliases/{name}",
             Access::ProjectWithOwn(ProjectFeature::Images),

@@ -14,10 +14,10 @@ use crate::route::{Access, Need, OCTET_STREAM, Parameter, Route};
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/{name}/metadata", Access::Trusted, Need::View, get, "Image metadata of an instance.")
-            .returns_editable::<ImageMetadata>(),
+            .returns_with_etag::<ImageMetadata>(),
         Route::put("/{name}/metadata", Access::Trusted, Need::Edit, put, "Replaces the image metadata of an instance.")
             .takes_json::<ImageMetadata>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(
             "/{name}/metadata",
             Access::Trusted,
@@ -26,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Changes the image metadata of an instance.",
         )
         .takes_json::<ImageMetadata>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::get(
             "/{name}/metadata/templates",
             Access::Trusted,
@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Vec<Route> {
             get_templates,
             "Names of templates, or the content of the one that `path` names.",
         )
-        .with_parameters(&[Parameter::Template])
+        .with_parameters(&[Parameter::OptionalPath])
         .returns::<Vec<String>>()
         .returns_raw(OCTET_STREAM),
         Route::post(

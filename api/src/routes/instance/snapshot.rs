@@ -16,7 +16,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_json::<SnapshotPost>()
             .starts_operation(),
         Route::get("/{name}/snapshots/{snapshot}", Access::Trusted, Need::View, get, "A snapshot.")
-            .returns_editable::<basalt_types::instance::Snapshot>(),
+            .returns_with_etag::<basalt_types::instance::Snapshot>(),
         Route::put(
             "/{name}/snapshots/{snapshot}",
             Access::Trusted,

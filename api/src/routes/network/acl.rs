@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Acl>()
         .returns_created(),
         Route::get("/1.0/network-acls/{name}", Access::Trusted, Need::View, get, "An access control list.")
-            .returns_editable::<wire::Acl>(),
+            .returns_with_etag::<wire::Acl>(),
         Route::put(
             "/1.0/network-acls/{name}",
             Access::ProjectWithOwn(ProjectFeature::Networks),
@@ -36,7 +36,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Replaces a list.",
         )
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/network-acls/{name}",
             Access::ProjectWithOwn(ProjectFeature::Networks),
@@ -45,7 +45,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Changes a list.",
         )
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::post(
             "/1.0/network-acls/{name}",
             Access::ProjectWithOwn(ProjectFeature::Networks),

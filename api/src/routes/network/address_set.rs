@@ -19,13 +19,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_json::<wire::AddressSet>()
             .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "An address set.")
-            .returns_editable::<wire::AddressSet>(),
+            .returns_with_etag::<wire::AddressSet>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a set.")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a set.")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, rename, "Renames a set that no rule references.")
             .takes_json::<Rename>()
             .returns_created(),

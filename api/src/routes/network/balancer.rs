@@ -28,13 +28,13 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Balancer>()
         .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A load balancer.")
-            .returns_editable::<wire::Balancer>(),
+            .returns_with_etag::<wire::Balancer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a load balancer.")
             .takes_json::<wire::BalancerPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a load balancer.")
             .takes_json::<wire::BalancerPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a load balancer.")
             .returns_nothing(),
     ]

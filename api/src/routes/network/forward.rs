@@ -20,13 +20,13 @@ pub(crate) fn routes() -> Vec<Route> {
         Route::post("/1.0/networks/{name}/forwards", MAY_MODIFY_NETWORKS, Need::Edit, create, "Creates a forward.")
             .takes_json::<wire::Forward>()
             .returns_created(),
-        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A forward.").returns_editable::<wire::Forward>(),
+        Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "A forward.").returns_with_etag::<wire::Forward>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces a forward.")
             .takes_json::<wire::ForwardPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes a forward.")
             .takes_json::<wire::ForwardPut>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes a forward.").returns_nothing(),
     ]
 }

@@ -23,13 +23,13 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Peer>()
         .returns_created(),
         Route::get(OBJECT_PATH, Access::Trusted, Need::View, get, "One side of a peering.")
-            .returns_editable::<wire::Peer>(),
+            .returns_with_etag::<wire::Peer>(),
         Route::put(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, put, "Replaces one side of a peering.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, patch, "Changes one side of a peering.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(OBJECT_PATH, MAY_MODIFY_NETWORKS, Need::Edit, delete, "Removes one side of a peering.")
             .returns_nothing(),
     ]

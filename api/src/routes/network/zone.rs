@@ -19,13 +19,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .takes_json::<wire::Zone>()
             .returns_created(),
         Route::get("/1.0/network-zones/{zone}", Access::Trusted, Need::View, get, "A network zone.")
-            .returns_editable::<wire::Zone>(),
+            .returns_with_etag::<wire::Zone>(),
         Route::put("/1.0/network-zones/{zone}", Access::Unrestricted, Need::EditCluster, put, "Replaces a zone.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::patch("/1.0/network-zones/{zone}", Access::Unrestricted, Need::EditCluster, patch, "Changes a zone.")
             .takes_json::<Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::delete(
             "/1.0/network-zones/{zone}",
             Access::Unrestricted,

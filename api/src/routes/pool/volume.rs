@@ -44,7 +44,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .returns_nothing()
         .starts_operation(),
         Route::get("/{kind}/{volume}", Access::Trusted, Need::View, list::get, "A volume.")
-            .returns_editable::<wire::Volume>(),
+            .returns_with_etag::<wire::Volume>(),
         Route::put(
             "/{kind}/{volume}",
             VOLUME_EDITORS,
@@ -54,10 +54,10 @@ pub(crate) fn routes() -> Vec<Route> {
             "Replaces a volume's configuration, or restores a snapshot.",
         )
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch("/{kind}/{volume}", VOLUME_EDITORS, Need::Edit, edit::patch, "Changes a volume.")
             .takes_json::<wire::Put>()
-            .edits_object(),
+            .edits_with_if_match(),
         Route::post(
             "/{kind}/{volume}",
             VOLUME_EDITORS,

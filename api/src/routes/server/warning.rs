@@ -7,8 +7,8 @@ use crate::route::{Access, Need, Parameter, Route};
 
 /// Returns the routes.
 ///
-/// The chained methods describe a route: `in_project` adds the query parameter `project`, `returns_editable` means that
-/// the response has an ETag, and `edits_object` means that the request accepts `If-Match`.
+/// The chained methods describe a route: `in_project` adds the query parameter `project`, `returns_with_etag` means that
+/// the response has an ETag, and `edits_with_if_match` means that the request accepts `If-Match`.
 pub(crate) fn routes() -> Vec<Route> {
     vec![
         Route::get("/1.0/warnings", Access::Unrestricted, Need::ViewCluster, list, "Warnings.")
@@ -16,7 +16,7 @@ pub(crate) fn routes() -> Vec<Route> {
             .with_parameters(&[Parameter::Filter])
             .lists::<wire::Warning>(),
         Route::get("/1.0/warnings/{id}", Access::Unrestricted, Need::ViewCluster, get, "A warning.")
-            .returns_editable::<wire::Warning>(),
+            .returns_with_etag::<wire::Warning>(),
         Route::put(
             "/1.0/warnings/{id}",
             Access::Unrestricted,
@@ -25,7 +25,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Marks a warning as acknowledged or new.",
         )
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/warnings/{id}",
             Access::Unrestricted,
@@ -34,7 +34,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Marks a warning as acknowledged or new.",
         )
         .takes_json::<wire::Put>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::delete("/1.0/warnings/{id}", Access::Unrestricted, Need::EditCluster, delete, "Deletes a warning.")
             .returns_nothing(),
     ]

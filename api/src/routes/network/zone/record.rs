@@ -22,7 +22,7 @@ pub(crate) fn routes() -> Vec<Route> {
         .takes_json::<wire::Record>()
         .returns_created(),
         Route::get("/1.0/network-zones/{zone}/records/{name}", Access::Trusted, Need::View, get, "A record.")
-            .returns_editable::<wire::Record>(),
+            .returns_with_etag::<wire::Record>(),
         Route::put(
             "/1.0/network-zones/{zone}/records/{name}",
             Access::Unrestricted,
@@ -31,7 +31,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Replaces a record.",
         )
         .takes_json::<wire::RecordPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             "/1.0/network-zones/{zone}/records/{name}",
             Access::Unrestricted,
@@ -40,7 +40,7 @@ pub(crate) fn routes() -> Vec<Route> {
             "Changes a record.",
         )
         .takes_json::<wire::RecordPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::delete(
             "/1.0/network-zones/{zone}/records/{name}",
             Access::Unrestricted,

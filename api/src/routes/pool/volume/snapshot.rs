@@ -30,7 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
         .takes_json::<wire::SnapshotPost>()
         .starts_operation(),
         Route::get(ITEM_PATH, Access::Trusted, Need::View, get, "A snapshot of a volume.")
-            .returns_editable::<wire::Snapshot>(),
+            .returns_with_etag::<wire::Snapshot>(),
         Route::put(
             ITEM_PATH,
             VOLUME_EDITORS,
@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<Route> {
             "Sets the description and the expiry of a snapshot.",
         )
         .takes_json::<wire::SnapshotPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::patch(
             ITEM_PATH,
             VOLUME_EDITORS,
@@ -48,7 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
             "Changes the description or the expiry of a snapshot.",
         )
         .takes_json::<wire::SnapshotPut>()
-        .edits_object(),
+        .edits_with_if_match(),
         Route::post(
             ITEM_PATH,
             VOLUME_EDITORS,
