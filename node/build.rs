@@ -10,8 +10,8 @@ fn main() {
     version::main();
     let env_equals = |name: &str, expected: &str| var(name).is_ok_and(|value| value == expected);
     // Identical code folding needs LLD, which rustup's toolchains use on this target unless another linker is configured.
-    let has_other_linker =
-        var("RUSTC_LINKER").is_ok() || var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("link"));
+    let flags = var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    let has_other_linker = var("RUSTC_LINKER").is_ok() || flags.contains("linker") || flags.contains("fuse-ld");
     let uses_lld =
         env_equals("TARGET", "x86_64-unknown-linux-gnu") && var("RUSTUP_TOOLCHAIN").is_ok() && !has_other_linker;
     if env_equals("PROFILE", "release") && uses_lld {

@@ -121,6 +121,8 @@ fn build(revision: &str, profile: Profile, releases: &Path, into: &Path) -> Resu
     let mut cargo = host::cargo();
     // Today's lints do not apply to earlier releases.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
+    // Neither do the flags in today's `.cargo/config.toml`, which cargo would find above the source.
+    cargo.env("RUSTFLAGS", "");
     cargo
         .current_dir(&source)
         .args(["build", "--locked", "--workspace", "--profile", name, "--target-dir"])
