@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 use uuid::Uuid;
 
 use crate::generation::Epoch;
@@ -123,16 +124,17 @@ impl From<InstanceId> for VolumeId {
 macro_rules! text_name {
     ($(#[$doc:meta])* $name:ident, $what:literal, $rule:path) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub struct $name(String);
+        #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Deserialize)]
+        #[serde(try_from = "String")]
+        // Most lookups in the state clone names to build a key, which `SmolStr` does without allocating.
+        pub struct $name(SmolStr);
 
         impl $name {
             /// Validates `text`; the error says which rule it breaks.
             pub fn new(text: impl Into<String>) -> Result<Self, InvalidName> {
                 let text = text.into();
                 match $rule(&text) {
-                    Ok(()) => Ok($name(text)),
+                    Ok(()) => Ok($name(text.into())),
                     Err(why) => Err(InvalidName { name_kind: $what, rejected_text: text, why }),
                 }
             }
@@ -159,7 +161,13 @@ macro_rules! text_name {
 
         impl From<$name> for String {
             fn from(name: $name) -> String {
-                name.0
+                name.0.into()
+            }
+        }
+
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
             }
         }
 
@@ -437,7 +445,7 @@ text_name!(
 impl ProjectName {
     /// Returns the project that always exists.
     pub fn default_project() -> Self {
-        ProjectName("default".into())
+        ProjectName(SmolStr::new_inline("default"))
     }
 
     /// Whether this is the default project.
@@ -470,7 +478,7 @@ impl VolumeName {
 impl ProfileName {
     /// Returns the profile that always exists in a project.
     pub fn default_profile() -> Self {
-        ProfileName("default".into())
+        ProfileName(SmolStr::new_inline("default"))
     }
 }
 
