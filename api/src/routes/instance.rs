@@ -11,6 +11,8 @@ mod metadata;
 mod snapshot;
 mod state;
 
+use std::collections::BTreeSet;
+
 use basalt_model::ProjectName;
 use basalt_model::instance::{Instance, Kind};
 use basalt_service::access;
@@ -126,20 +128,18 @@ fn relative_routes() -> Vec<Route> {
 }
 
 async fn list(call: HttpCall) -> Reply {
-    let projects = call.listed_projects()?;
+    let projects: BTreeSet<ProjectName> = call.listed_projects()?.into_iter().collect();
     let filter = Filter::parse(call.query("filter").unwrap_or_default())?;
     let kind = call.parameters.instance_kind;
-    let instances_in = |project: &ProjectName| {
-        // `instance_names` is ordered by project and name, so the result is sorted.
-        call.view
-            .instance_names
-            .iter()
-            .filter(move |((instance_project, _), _)| instance_project == project)
-            .filter_map(|(_, id)| call.view.instances.get(id))
-            .filter(|i| kind.is_none_or(|k| k == i.spec.kind))
-            .collect::<Vec<_>>()
-    };
-    let instances: Vec<&Instance> = projects.iter().flat_map(instances_in).collect();
+    // `instance_names` is ordered by project and name, so the result is sorted.
+    let instances: Vec<&Instance> = call
+        .view
+        .instance_names
+        .iter()
+        .filter(|((project, _), _)| projects.contains(project))
+        .filter_map(|(_, id)| call.view.instances.get(id))
+        .filter(|instance| kind.is_none_or(|kind| kind == instance.spec.kind))
+        .collect();
     // Recursion 0 lists URLs, 1 lists the instances, and 2 adds details such as their state and protection verdicts.
     match call.recursion() {
         0 => reply::sync(instance_urls(&call, &instances, &filter)),

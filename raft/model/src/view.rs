@@ -98,12 +98,7 @@ impl ClusterState {
 
     /// Returns the instance's configuration, merged over that of its profiles.
     pub fn expanded_config(&self, project: &ProjectName, spec: &Spec) -> Config {
-        let mut config = Config::new();
-        for profile in self.profiles_of(project, spec) {
-            config.extend(profile.config.iter().map(|(k, v)| (k.clone(), v.clone())));
-        }
-        config.extend(spec.config.iter().map(|(k, v)| (k.clone(), v.clone())));
-        config
+        merge_maps(self.profiles_of(project, spec).map(|profile| &profile.config).chain([&spec.config]))
     }
 
     /// Returns the devices that the guest gets: the configured ones, with the limits and filters that its project imposes.
@@ -116,12 +111,7 @@ impl ClusterState {
     /// Returns the instance's devices, merged over those of its profiles. A device replaces one of the same name
     /// entirely.
     pub fn configured_devices(&self, project: &ProjectName, spec: &Spec) -> Devices {
-        let mut devices = Devices::new();
-        for profile in self.profiles_of(project, spec) {
-            devices.extend(profile.devices.iter().map(|(k, v)| (k.clone(), v.clone())));
-        }
-        devices.extend(spec.devices.iter().map(|(k, v)| (k.clone(), v.clone())));
-        devices
+        merge_maps(self.profiles_of(project, spec).map(|profile| &profile.devices).chain([&spec.devices]))
     }
 
     /// Whether a device of an instance or of its profiles has one of these keys. This is much faster than parsing the
@@ -347,4 +337,13 @@ impl ClusterState {
     pub fn undeleted_instances_on(&self, node: NodeId) -> impl Iterator<Item = &Instance> {
         self.instances_owned_by(node).filter(|i| i.desired_run.intent != Intent::Deleted)
     }
+}
+
+/// Merges maps into one. An entry of a later map replaces that of an earlier one.
+fn merge_maps<'a, V: Clone + 'a>(maps: impl Iterator<Item = &'a BTreeMap<String, V>>) -> BTreeMap<String, V> {
+    let mut maps = maps.filter(|map| !map.is_empty());
+    // Cloning a whole map is faster than inserting its entries, and most instances have only one that is not empty.
+    let mut merged = maps.next().cloned().unwrap_or_default();
+    merged.extend(maps.flatten().map(|(key, value)| (key.clone(), value.clone())));
+    merged
 }
