@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use basalt_lxc::proxy;
@@ -19,6 +20,11 @@ use tokio::signal::unix::{SignalKind, signal};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const DEFAULT_CONFIG: &str = "/etc/basalt/basaltd.toml";
+
+/// Time after which an idle thread of the runtime ends. A file call moves its async worker to another thread, and the
+/// allocator keeps memory for each thread until that ends. Idle threads are woken in turn, so with Tokio's default of
+/// 10 s, a busy agent keeps dozens of them, and uses several times as much memory.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(20);
 
 fn main() -> std::process::ExitCode {
     match start() {
@@ -87,7 +93,8 @@ fn start() -> anyhow::Result<()> {
     basalt_runtime::inherited::close_files().context("cannot list the open files in /proc")?;
     let _log_guard = basalt_node::log::start(&config.log_filter);
     raise_file_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().thread_keep_alive(IDLE_THREAD_LIFETIME).enable_all().build()?;
     let signal_result = runtime.block_on(async { basalt_runtime::inherited::catch_ignored_signals() });
     signal_result.context("cannot list the ignored signals in /proc")?;
     if flags.stop_guests {

@@ -276,6 +276,23 @@ fn response_time(bed: &Testbed) -> Duration {
     begun.elapsed()
 }
 
+/// The allocator keeps memory for each thread, so threads that outlast a burst multiply the memory of a busy agent.
+#[test]
+fn threads_end_after_a_burst_of_requests() {
+    require!(facility::testbed());
+    let bed = bed();
+    let node = &bed.nodes[0];
+    std::thread::scope(|scope| {
+        for number in 0..64 {
+            scope.spawn(move || node.api().create(&format!("burst{number}"), "", None, &Value::Null).unwrap());
+        }
+    });
+    // One worker for each CPU, the main thread, and those of the logs.
+    let limit = std::thread::available_parallelism().unwrap().get() as u64 + 8;
+    let threads = || host::status_field(node.pid().unwrap(), "Threads:").unwrap();
+    wait::until_true("the threads have ended", Duration::from_secs(5), || Ok(threads() <= limit)).unwrap();
+}
+
 #[test]
 fn idle_connections_do_not_block_others() {
     require!(facility::testbed());
