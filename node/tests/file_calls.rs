@@ -59,7 +59,7 @@ const BLOCKING: &[&str] = &[
     "<nix::unistd::Group>::from_",
 ];
 
-/// The modules whose calls are not followed.
+/// The modules and functions whose calls are not followed.
 const IGNORED: &[&str] = &[
     // A backtrace reads the program's file.
     "std::panicking::",
@@ -67,6 +67,8 @@ const IGNORED: &[&str] = &[
     // These use `File` for pipes and event descriptors, which are non-blocking.
     "mio::",
     "tokio::process::",
+    // This reads only files of `/proc` that never wait.
+    "basalt_driver::host::process::Process>::children",
     // Only tests use this engine.
     "basalt_driver::fake::",
 ];

@@ -96,12 +96,13 @@ impl Process {
         }
     }
 
-    /// Pids of the current children.
+    /// Pids of the current children. The kernel lists them without waiting for a disk or for the process, so these file
+    /// calls may run on an async worker. That matters for the start of a command in a guest, which polls the list.
     pub fn children(self) -> Vec<u32> {
-        let Ok(tasks) = fs::read_dir(format!("/proc/{}/task", self.pid)) else { return Vec::new() };
+        let Ok(tasks) = std::fs::read_dir(format!("/proc/{}/task", self.pid)) else { return Vec::new() };
         let mut children = Vec::new();
         for task in tasks.flatten() {
-            let text = fs::read_to_string(task.path().join("children")).unwrap_or_default();
+            let text = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
             children.extend(text.split_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
         }
         children
