@@ -4,6 +4,7 @@ mod agent;
 mod check_config;
 mod file_calls;
 mod files;
+mod linking;
 mod metrics;
 mod network;
 mod peer;
