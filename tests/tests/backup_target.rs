@@ -273,6 +273,9 @@ fn a_trial_restore_boots_the_container() {
     let shows = |summary: &str, level: u64| {
         let is_shown = || Ok(run(node, "info c1").contains(&format!("Backups: {summary}")));
         wait::until_true("the verdict is shown", TIMEOUT, is_shown).unwrap();
+        assert_eq!(run(node, "list -c nB -f csv").trim(), format!("c1,{}", summary.to_uppercase()));
+        let listed: Value = serde_json::from_str(&run(node, "list -f json")).unwrap();
+        assert_eq!(listed[0]["protection"]["backup"]["summary"], summary);
         assert_eq!(metric(r#"basalt_instance_protection{kind="backup",name="c1",project="default"}"#), Some(level));
         assert!(run(node, "backup target list").contains("1 DAMAGED"));
         assert_eq!(metric(r#"basalt_backup_target_verdict{target="nas"}"#), Some(3));

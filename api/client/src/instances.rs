@@ -30,8 +30,16 @@ impl Client {
     /// Lists the instances with their state. If `filter` is given, lists only the instances that match this expression
     /// of the API's filter language.
     pub async fn instances(&self, filter: Option<&str>, all_projects: bool) -> Result<Vec<Full>> {
-        let mut list_path =
-            Path::of_collection("instances").with_query("recursion", "2").with_optional_query("filter", filter);
+        self.list_instances(Path::of_collection("instances").with_optional_query("filter", filter), all_projects).await
+    }
+
+    /// Lists the instances with their state and their protection verdicts.
+    pub async fn instances_with_verdicts(&self, all_projects: bool) -> Result<Vec<Full>> {
+        self.list_instances(Path::of_collection("instances").with_query("protection", "true"), all_projects).await
+    }
+
+    async fn list_instances(&self, collection_path: Path, all_projects: bool) -> Result<Vec<Full>> {
+        let mut list_path = collection_path.with_query("recursion", "2");
         if all_projects {
             list_path = list_path.with_query("all-projects", "true");
         }

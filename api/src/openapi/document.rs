@@ -291,6 +291,11 @@ fn query_parameter(parameter: Parameter) -> Value {
         Parameter::OptionalPath => ("path", string_schema(), "Name of a template."),
         Parameter::Path => ("path", string_schema(), "Path in the guest, or name of a template."),
         Parameter::Project => ("project", string_schema(), "The project; `default` when absent."),
+        Parameter::Protection => (
+            "protection",
+            json!({"type": "boolean"}),
+            "With `recursion=2`, add the verdicts on failover, standby copies and backups.",
+        ),
         Parameter::Range => ("range", json!({"enum": ["hour", "day", "month", "year"]}), "hour when absent."),
         Parameter::Recursion => (
             "recursion",

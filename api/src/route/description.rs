@@ -77,6 +77,8 @@ pub(crate) enum Parameter {
     Path,
     Port,
     Project,
+    /// Adds the protection verdicts to a list of instances.
+    Protection,
     Protocol,
     Range,
     Recursion,

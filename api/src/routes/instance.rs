@@ -52,7 +52,7 @@ fn relative_routes() -> Vec<Route> {
             list,
             "Instances. `recursion` may end in `;fields=state.disk,state.network` to request expensive fields.",
         )
-        .with_parameters(&[Parameter::AllProjects, Parameter::Filter])
+        .with_parameters(&[Parameter::AllProjects, Parameter::Filter, Parameter::Protection])
         .lists_by_recursion::<basalt_types::instance::Instance, basalt_types::instance::Full>(),
         Route::get("/{name}", Access::Trusted, Need::View, get, "An instance.")
             .with_parameters(&[Parameter::Recursion])
@@ -140,7 +140,7 @@ async fn list(call: HttpCall) -> Reply {
         .filter_map(|(_, id)| call.view.instances.get(id))
         .filter(|instance| kind.is_none_or(|kind| kind == instance.spec.kind))
         .collect();
-    // Recursion 0 lists URLs, 1 lists the instances, and 2 adds details such as their state and protection verdicts.
+    // Recursion 0 lists URLs, 1 lists the instances, and 2 adds details such as their state.
     match call.recursion() {
         0 => reply::sync(instance_urls(&call, &instances, &filter)),
         1 => {
@@ -153,8 +153,10 @@ async fn list(call: HttpCall) -> Reply {
             let copies = call.ports.telemetry.standby_copies().await;
             let live_states = call.ports.telemetry.live_states().await;
             let raft_status = call.tasks.cluster.raft_status();
-            let mut assessor =
-                ProtectionAssessor::new(&call.view, &raft_status, Some(&copies), basalt_port::clock::now());
+            // The verdicts make a list a fifth longer, and the clients of LXD and Incus have no use for them.
+            let mut assessor = call
+                .flag("protection")
+                .then(|| ProtectionAssessor::new(&call.view, &raft_status, Some(&copies), basalt_port::clock::now()));
             let mut render_full = |instance: &&Instance| {
                 let mut full_instance = render::full_instance(
                     &call.view,
@@ -162,7 +164,7 @@ async fn list(call: HttpCall) -> Reply {
                     live_states.get(&instance.id),
                     standby_age(&copies, instance.id),
                 );
-                full_instance.protection = Some(assessor.assess(instance));
+                full_instance.protection = assessor.as_mut().map(|assessor| assessor.assess(instance));
                 full_instance
             };
             let full_instances = instances.iter().map(|i| call.redact_guest_secrets(&i.project, render_full(i)));

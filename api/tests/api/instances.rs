@@ -328,6 +328,9 @@ async fn live_states_and_filters() {
     assert_eq!(c1["state"]["network"]["eth0"]["addresses"][0]["scope"], "global");
     assert_eq!(c1["state"]["network"]["eth0"]["addresses"][1]["scope"], "link");
     assert_eq!(c1["state"]["network"]["eth0"]["counters"]["bytes_received"], 7);
+    assert_eq!(c1["protection"], json!(null));
+    let rated = client.get("/1.0/instances?recursion=2&protection=true").await.ok();
+    assert_eq!(rated[0]["protection"]["backup"]["summary"], "No backup target");
     // Callers can leave out the costly parts.
     let part = client.get("/1.0/instances?recursion=2;fields=state.disk").await.ok();
     assert_eq!((&part[0]["state"]["network"], &part[0]["state"]["pid"]), (&json!({}), &json!(42)));

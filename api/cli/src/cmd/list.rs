@@ -7,8 +7,9 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::context::Context;
-use crate::output::Output;
+use crate::output::{Format, Output};
 use crate::table::Table;
+use column::Column;
 use filter::Filter;
 
 /// The location of instances when there is a single member.
@@ -35,15 +36,25 @@ pub(crate) struct List {
 
 pub(crate) async fn list(context: &Context, args: &List) -> Result<()> {
     let filters: Vec<Filter> = args.filters.iter().map(|text| Filter::new(text)).collect();
-    let server_side_filter = None;
-    let mut instances = context.client()?.instances(server_side_filter, args.all_projects).await?;
+    let chosen_columns = args.columns.as_deref().map(column::parse).transpose()?;
+    let prints_objects = matches!(args.output.format, Format::Json | Format::Yaml);
+    let client = context.client()?;
+    let mut instances = if prints_objects || chosen_columns.iter().flatten().any(Column::shows_verdict) {
+        client.instances_with_verdicts(args.all_projects).await?
+    } else {
+        let server_side_filter = None;
+        client.instances(server_side_filter, args.all_projects).await?
+    };
     instances.retain(|instance| filters.iter().all(|filter| filter.matches(instance)));
     instances.sort_by(|a, b| (&a.instance.project, &a.instance.name).cmp(&(&b.instance.project, &b.instance.name)));
     let has_locations = instances.iter().any(|i| !i.instance.location.is_empty() && i.instance.location != NO_LOCATION);
     // The letters are those of `--columns`.
     let default_columns =
         format!("{}ns46tS{}", if args.all_projects { "e" } else { "" }, if has_locations { "L" } else { "" });
-    let columns = column::parse(args.columns.as_deref().unwrap_or(&default_columns))?;
+    let columns = match chosen_columns {
+        Some(columns) => columns,
+        None => column::parse(&default_columns)?,
+    };
     args.output.print_list(&instances, || {
         let mut table = Table::new(columns.iter().map(|column| column.heading.clone()));
         for instance in &instances {

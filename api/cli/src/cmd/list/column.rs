@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use basalt_types::instance::Full;
+use basalt_types::protection::{Protection, Verdict};
 
 use crate::output;
 
@@ -18,6 +19,8 @@ pub(super) struct Column {
 enum CellSource {
     /// A function that formats the cell. `Full` is an instance with its state and snapshots.
     BuiltIn(fn(&Full) -> String),
+    /// The summary of the verdict that a function selects.
+    Verdict(fn(&Protection) -> &Verdict),
     /// The value of a configuration key of the instance.
     Key(String),
     /// The value of a key of the device `name`.
@@ -52,19 +55,13 @@ const BUILT_IN_COLUMNS: &[BuiltInColumn] = &[
     ('d', "DESCRIPTION", |i| i.instance.description.clone()),
     ('e', "PROJECT", |i| i.instance.project.clone()),
     ('r', "COPY AGE", standby_age),
-    ('o', "FAILOVER", |i| {
-        i.protection
-            .as_ref()
-            .map(|protection_status| protection_status.failover.summary.to_uppercase())
-            .unwrap_or_default()
-    }),
-    ('B', "BACKUP", |i| {
-        i.protection
-            .as_ref()
-            .map(|protection_status| protection_status.backup.summary.to_uppercase())
-            .unwrap_or_default()
-    }),
 ];
+
+/// A column's letter, its heading, and the function that selects its verdict.
+type VerdictColumn = (char, &'static str, fn(&Protection) -> &Verdict);
+
+const VERDICT_COLUMNS: &[VerdictColumn] =
+    &[('o', "FAILOVER", |protection| &protection.failover), ('B', "BACKUP", |protection| &protection.backup)];
 
 /// Parses a comma-separated list of columns, such as `ns4` or `n,user.role:ROLE`. Each entry is either a run of letters
 /// of built-in columns, or one configuration key.
@@ -76,19 +73,21 @@ pub(super) fn parse(text: &str) -> Result<Vec<Column>> {
             continue;
         }
         for letter in entry.chars() {
-            match BUILT_IN_COLUMNS.iter().find(|(column_letter, ..)| *column_letter == letter) {
-                Some((_, heading, format_cell)) => {
-                    columns.push(Column {
-                        heading: (*heading).to_owned(),
-                        source: CellSource::BuiltIn(*format_cell),
-                        max_width: None,
-                    });
-                }
-                None => bail!("unknown column {letter:?}: see `basalt list --help`"),
-            }
+            columns.push(parse_letter_column(letter)?);
         }
     }
     Ok(columns)
+}
+
+fn parse_letter_column(letter: char) -> Result<Column> {
+    let column = |heading: &str, source| Column { heading: heading.to_owned(), source, max_width: None };
+    if let Some((_, heading, format_cell)) = BUILT_IN_COLUMNS.iter().find(|(known, ..)| *known == letter) {
+        return Ok(column(heading, CellSource::BuiltIn(*format_cell)));
+    }
+    if let Some((_, heading, select_verdict)) = VERDICT_COLUMNS.iter().find(|(known, ..)| *known == letter) {
+        return Ok(column(heading, CellSource::Verdict(*select_verdict)));
+    }
+    bail!("unknown column {letter:?}: see `basalt list --help`")
 }
 
 /// Parses `[config:]KEY[:HEADING[:WIDTH]]` or `devices:DEVICE.KEY[:HEADING[:WIDTH]]`. The width -1 means no limit, and
@@ -119,10 +118,18 @@ fn parse_key_column(entry: &str) -> Result<Column> {
 }
 
 impl Column {
+    pub(super) fn shows_verdict(&self) -> bool {
+        matches!(self.source, CellSource::Verdict(_))
+    }
+
     pub(super) fn cell(&self, full_instance: &Full) -> String {
         let instance = &full_instance.instance;
         let text = match &self.source {
             CellSource::BuiltIn(format_cell) => format_cell(full_instance),
+            CellSource::Verdict(select_verdict) => {
+                let verdict = full_instance.protection.as_ref().map(select_verdict);
+                verdict.map(|verdict| verdict.summary.to_uppercase()).unwrap_or_default()
+            }
             CellSource::Key(key) => {
                 instance.config.get(key).or_else(|| instance.expanded_config.get(key)).cloned().unwrap_or_default()
             }
