@@ -42,6 +42,7 @@ use basalt_runtime::{CommandRunner, ignore_missing};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::blocking::poll_in_place;
 use crate::cgroup::Group;
 use crate::config::HostFacts;
 use crate::process::Process;
@@ -137,6 +138,28 @@ impl LxcDriver {
             return Err(Error::Frozen { id });
         }
         Ok(())
+    }
+
+    /// Returns a guest's status. Restores the mounts and proxies of a running guest, and cleans up after a stopped one.
+    async fn inspect_and_repair(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
+        let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
+        let guest_status = self.status(&stamp, WAIT_FOR_TRANSITION).await?;
+        // A start that failed early has created no cgroup, but may have created mounts.
+        let is_clean = || !self.cgroup(id).exists() && !staged::has_any(self.directory(id).path());
+        if guest_status.state != State::Stopped || is_clean() {
+            self.remount_stale_lxcfs(&guest_status).await;
+            self.restart_missing_proxies(&guest_status).await;
+            self.restore_neighbour_proxies(&guest_status).await;
+            return Ok(Some(guest_status));
+        }
+        if let Some(_lock) = self.locks.try_lock(id) {
+            // The guest stopped by itself. Clean up here, because a monitor cannot remove the cgroup that it runs in.
+            let processes = self.discover(&stamp, WAIT_FOR_TRANSITION).await?;
+            if !processes.is_running() {
+                self.clean_up(&stamp, &processes).await?;
+            }
+        }
+        Ok(Some(guest_status))
     }
 
     /// Returns a guest's status. With `wait_for_transition`, first waits for a guest that is starting, rebooting or
@@ -240,24 +263,7 @@ impl InstanceDriver for LxcDriver {
     }
 
     async fn inspect(&self, id: InstanceId) -> Result<Option<GuestStatus>, Error> {
-        let Some(stamp) = self.read_stamp(id)? else { return Ok(None) };
-        let guest_status = self.status(&stamp, WAIT_FOR_TRANSITION).await?;
-        // A start that failed early has created no cgroup, but may have created mounts.
-        let is_clean = || !self.cgroup(id).exists() && !staged::has_any(self.directory(id).path());
-        if guest_status.state != State::Stopped || is_clean() {
-            self.remount_stale_lxcfs(&guest_status).await;
-            self.restart_missing_proxies(&guest_status).await;
-            self.restore_neighbour_proxies(&guest_status).await;
-            return Ok(Some(guest_status));
-        }
-        if let Some(_lock) = self.locks.try_lock(id) {
-            // The guest stopped by itself. Clean up here, because a monitor cannot remove the cgroup that it runs in.
-            let processes = self.discover(&stamp, WAIT_FOR_TRANSITION).await?;
-            if !processes.is_running() {
-                self.clean_up(&stamp, &processes).await?;
-            }
-        }
-        Ok(Some(guest_status))
+        poll_in_place(self.inspect_and_repair(id)).await
     }
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {

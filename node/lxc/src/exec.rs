@@ -24,6 +24,7 @@ use nix::sys::termios::{OutputFlags, SetArg, cfmakeraw, tcgetattr, tcsetattr};
 use rustix::process::Signal;
 use tokio::sync::watch;
 
+use crate::blocking::poll_in_place;
 use crate::driver::{LxcDriver, step_error};
 use crate::process::{PidFd, Process};
 use crate::sealed::{SealedCopy, lacks_host_root};
@@ -45,17 +46,7 @@ const CHDIR_AND_EXEC_SCRIPT: &str = r#"cd -- "$1" && shift && exec "$@""#;
 #[async_trait]
 impl GuestAccess for LxcDriver {
     async fn exec(&self, id: InstanceId, request: ExecRequest) -> Result<(GuestIo, Box<dyn GuestProcess>), Error> {
-        self.require_unfrozen(id).await?;
-        let sealed_copy = self.sealed_attach(id).await;
-        let invocation = self.attach_command(
-            id,
-            &request,
-            sealed_copy.as_ref().map_or(&self.programs.lxc_attach, |sealed_copy| &sealed_copy.path),
-        )?;
-        let (io, stdio) =
-            open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
-        let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
-        process._sealed_copy = sealed_copy;
+        let (io, mut process) = poll_in_place(self.spawn_attach(id, &request)).await?;
         let needs_guest_process = true;
         process.wait_until_started(needs_guest_process).await.map_err(step_error(id, "enter"))?;
         process.spawn_detacher().map_err(step_error(id, "watch"))?;
@@ -124,6 +115,22 @@ impl LxcDriver {
             }
         }
         Ok(logs)
+    }
+
+    /// Starts `lxc-attach` for a command.
+    async fn spawn_attach(&self, id: InstanceId, request: &ExecRequest) -> Result<(GuestIo, LxcProcess), Error> {
+        self.require_unfrozen(id).await?;
+        let sealed_copy = self.sealed_attach(id).await;
+        let invocation = self.attach_command(
+            id,
+            request,
+            sealed_copy.as_ref().map_or(&self.programs.lxc_attach, |sealed_copy| &sealed_copy.path),
+        )?;
+        let (io, stdio) =
+            open_terminal_or_pipes(request.terminal).map_err(step_error(id, "create a terminal or pipes"))?;
+        let mut process = self.spawn_lxc_program(id, invocation, &io, stdio).await?;
+        process._sealed_copy = sealed_copy;
+        Ok((io, process))
     }
 
     /// Returns the sealed (immutable) in-memory copy of `lxc-attach`, which a guest cannot overwrite. `None` if the

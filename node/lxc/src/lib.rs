@@ -29,6 +29,7 @@
 //! **Out of scope.** The agent creates root file systems and bridges before `start`.
 
 mod apparmor;
+mod blocking;
 mod config;
 mod device;
 mod device_file;
