@@ -53,6 +53,11 @@ impl Filter {
         self.0.is_empty()
     }
 
+    /// Whether a clause tests the top-level field `name` or a part of it.
+    pub fn uses_field(&self, name: &str) -> bool {
+        self.0.iter().any(|clause| clause.field.split('.').next() == Some(name))
+    }
+
     /// Returns the objects that match. Each item of `objects` is a URL and the object at that URL.
     pub(crate) fn select<T: Serialize>(&self, objects: impl Iterator<Item = (String, T)>) -> ListResult<T> {
         Ok(objects.filter(|(_, object)| self.matches(object)).collect())

@@ -154,8 +154,8 @@ async fn list(call: HttpCall) -> Reply {
             let live_states = call.ports.telemetry.live_states().await;
             let raft_status = call.tasks.cluster.raft_status();
             // The verdicts make a list a fifth longer, and the clients of LXD and Incus have no use for them.
-            let mut assessor = call
-                .flag("protection")
+            let needs_verdicts = call.flag("protection") || filter.uses_field("protection");
+            let mut assessor = needs_verdicts
                 .then(|| ProtectionAssessor::new(&call.view, &raft_status, Some(&copies), basalt_port::clock::now()));
             let mut render_full = |instance: &&Instance| {
                 let mut full_instance = render::full_instance(

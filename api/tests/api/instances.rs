@@ -347,6 +347,9 @@ async fn live_states_and_filters() {
     );
     assert_eq!(names("/1.0/instances?recursion=2&filter=name+eq+(%5Ec2%24%7C%5Ec2.*)").await, ["c2"]);
     assert_eq!(names("/1.0/instances?recursion=1&filter=location+eq+node2").await, ["c2"]);
+    // A filter sees the verdicts, although the request does not ask for them.
+    assert_eq!(names("/1.0/instances?recursion=2&filter=protection.backup.level+eq+off").await, ["c1", "c2"]);
+    assert!(names("/1.0/instances?recursion=2&filter=name+eq+c1+and+protection.backup.level+ne+off").await.is_empty());
     // A guest's state comes from its owner, whichever member receives the request.
     let state = world.nodes[1].client.get("/1.0/instances/c1/state").await.ok();
     assert_eq!(state["status"], "Running");
