@@ -83,10 +83,10 @@ impl Downtimes {
             // `stopped_at` is set only if the guest was stopped instead of paused. The downtime of a VM that this move
             // has restarted is not stored, because it would be no estimate for a later live migration.
             (Some(timeline), _) if is_container || timeline.stopped_at.is_none() => {
-                save(pools, id, timeline.to_downtime(boot_started_at, Instant::now()));
+                update(pools, id, |downtime| *downtime = timeline.to_downtime(boot_started_at, Instant::now()));
             }
             (None, Some(boot_started_at)) if is_container => {
-                save(pools, id, Downtime { start_ms: Some(millis(boot_started_at.elapsed())), ..load(pools, id) });
+                update(pools, id, |downtime| downtime.start_ms = Some(millis(boot_started_at.elapsed())));
             }
             (Some(_) | None, _) => {}
         }
@@ -96,7 +96,7 @@ impl Downtimes {
 /// Records how long a container took to shut down on this member.
 pub fn record_stop_time(pools: &Pools, instance: &Instance, duration: Duration) {
     if instance.spec.kind == Kind::Container {
-        save(pools, instance.id, Downtime { stop_ms: Some(millis(duration)), ..load(pools, instance.id) });
+        update(pools, instance.id, |downtime| downtime.stop_ms = Some(millis(duration)));
     }
 }
 
@@ -112,10 +112,14 @@ pub fn remove(pools: &Pools, id: InstanceId) {
     let _ = fs::remove_file(directory(pools).join(id.to_string()));
 }
 
-fn save(pools: &Pools, id: InstanceId, downtime: Downtime) {
-    let directory = directory(pools);
-    let text = serde_json::to_vec(&downtime).unwrap_or_default();
-    let result = fs::create_dir_all(&directory).and_then(|()| overwrite(&directory.join(id.to_string()), text));
+fn update(pools: &Pools, id: InstanceId, change: impl FnOnce(&mut Downtime)) {
+    let result = block_in_place(|| {
+        let mut downtime = load(pools, id);
+        change(&mut downtime);
+        let directory = directory(pools);
+        fs::create_dir_all(&directory)?;
+        overwrite(&directory.join(id.to_string()), serde_json::to_vec(&downtime)?)
+    });
     if let Err(error) = result {
         tracing::debug!(instance = %id, %error, "cannot record its stop and start times");
     }

@@ -268,12 +268,12 @@ impl InstanceDriver for LxcDriver {
 
     async fn prepare(&self, guest: &GuestSpec) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
-        self.prepare_guest(guest).await
+        poll_in_place(self.prepare_guest(guest)).await
     }
 
     async fn start(&self, guest: &GuestSpec) -> Result<(), Error> {
         let _lock = self.locks.lock(guest.id).await;
-        self.start_guest(guest).await
+        poll_in_place(self.start_guest(guest)).await
     }
 
     async fn stop(&self, id: InstanceId, mode: StopMode) -> Result<(), Error> {

@@ -265,14 +265,14 @@ impl LxcProcess {
                 return Ok(());
             }
             if self.lxc_program.is_none() {
-                let lxc_program = if self.terminal.is_some() { find_child(child, |_| true) } else { Some(child) };
-                self.lxc_program = with_pidfd(lxc_program)?;
+                self.lxc_program =
+                    if self.terminal.is_some() { open_child(child, |_| true)? } else { with_pidfd(child)? };
             }
             let has_timed_out = Instant::now() > deadline;
             if let Some((lxc_program, _)) = &self.lxc_program {
                 if needs_guest_process && self.guest_process.is_none() {
                     let is_inside = |child: &Process| child.pid_namespace_depth() > lxc_program.pid_namespace_depth();
-                    self.guest_process = with_pidfd(find_child(*lxc_program, is_inside))?;
+                    self.guest_process = open_child(*lxc_program, is_inside)?;
                 }
                 // A short-lived process can end between two polls. LXC's program then keeps running while background
                 // jobs hold the terminal, so a zombie child in the guest's pid namespace also proves the start.
@@ -324,12 +324,20 @@ impl LxcProcess {
     }
 }
 
-fn find_child(parent: Process, predicate: impl Fn(&Process) -> bool) -> Option<Process> {
-    parent.children().into_iter().filter_map(Process::find).find(predicate)
+/// Returns the first child that satisfies `predicate`, with a handle for it.
+fn open_child(parent: Process, predicate: impl Fn(&Process) -> bool) -> io::Result<Option<(Process, PidFd)>> {
+    let children = parent.children();
+    // Most polls find no child, and need not wake another thread.
+    if children.is_empty() {
+        return Ok(None);
+    }
+    block_in_place(|| {
+        let child = children.into_iter().filter_map(Process::find).find(predicate);
+        child.map_or(Ok(None), with_pidfd)
+    })
 }
 
-fn with_pidfd(process: Option<Process>) -> io::Result<Option<(Process, PidFd)>> {
-    let Some(process) = process else { return Ok(None) };
+fn with_pidfd(process: Process) -> io::Result<Option<(Process, PidFd)>> {
     Ok(process.open()?.map(|handle| (process, handle)))
 }
 

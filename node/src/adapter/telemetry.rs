@@ -21,6 +21,7 @@ use basalt_ovn::acl_log;
 use basalt_pools::space::PoolSpace;
 use basalt_port::rates::Counters;
 use basalt_port::{HostPart, LiveState, PortError, Telemetry, Traffic, clock};
+use basalt_runtime::block_in_place;
 use basalt_types::acl::LogEntry;
 
 use crate::peer::live::PeerLiveStates;
@@ -93,7 +94,7 @@ impl Telemetry for NodeTelemetry {
     }
 
     fn host_counters(&self) -> Counters {
-        host::counters()
+        block_in_place(host::counters)
     }
 
     /// Returns the DHCP leases of a network, each with the MAC address, the IP address and the host name.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use basalt_model::keys::bridge::{BRIDGE_MTU, IPV4_ADDRESS};
 use basalt_model::network::span::{VXLAN_PORT, host_routes, tunnel_overhead_bytes};
-use basalt_runtime::{error_chain, fs};
+use basalt_runtime::{block_in_place, error_chain, fs};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::net::{UdpSocket, lookup_host};
@@ -115,7 +115,7 @@ impl Host {
     pub async fn ensure_assignments(&self, spec: &BridgeSpec, assignments: &[Assignment]) -> Result<(), Error> {
         let _lock = self.bridge_lock.lock().await;
         let state = StateDirectory::new(&self.state_dir, &spec.name);
-        if reassigned::record(&state, assignments)? {
+        if block_in_place(|| reassigned::record(&state, assignments))? {
             reassigned::enforce(&*self.runner, &state, spec).await?;
         }
         Ok(())
