@@ -14,7 +14,7 @@ use basalt_runtime::{OnPanic, host_info};
 use basalt_transfer::volume;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::{Agent, Context};
+use crate::{Agent, Context, WakeUp};
 
 /// Interval of each background task when nothing wakes it.
 const FULL_PASS_INTERVAL: Duration = Duration::from_secs(30);
@@ -157,7 +157,7 @@ pub(super) fn start(agent: &Arc<Agent>) {
         |agent| async move {
             // Starts a pass for every instance that is assigned to this host or has leftovers on it, and for every
             // volume with pending work.
-            agent.full_pass(&agent.ctx.cluster.view()).await;
+            agent.full_pass(&agent.ctx.cluster.view(), WakeUp::InBatches).await;
         },
     );
     spawn_periodic_task(

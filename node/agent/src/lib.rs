@@ -68,6 +68,19 @@ use digest::Digests;
 use instance::{autostart, id_map, observe, task};
 use tasks::Tasks;
 
+/// Number of instances that [`WakeUp::InBatches`] wakes at once, and the pause after them.
+const WAKE_BATCH_SIZE: usize = 100;
+const WAKE_BATCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// How a full pass wakes the instances.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WakeUp {
+    /// For the start of the agent, when guests may be waiting for it.
+    AllAtOnce,
+    /// For routine checks. Thousands of simultaneous passes would take tens of megabytes, which the allocator keeps.
+    InBatches,
+}
+
 /// Configuration and services that the agent works with.
 #[derive(Debug)]
 pub struct Context {
@@ -213,7 +226,7 @@ impl Agent {
         let local_instances: Vec<InstanceId> =
             view.instances_on_or_moving_to(self.ctx.local_member).map(|instance| instance.id).collect();
         self.pending_updates.record_changes(&StateView::default(), &view, &local_instances);
-        self.full_pass(&view).await;
+        self.full_pass(&view, WakeUp::AllAtOnce).await;
         background::start(&self);
         let mut digests = Digests::of(&view, self.ctx.local_member);
         loop {
@@ -344,7 +357,7 @@ impl Agent {
     }
 
     /// Wakes every instance that is assigned to this host or has a guest or data on it, and every volume with work.
-    async fn full_pass(self: &Arc<Self>, view: &StateView) {
+    async fn full_pass(self: &Arc<Self>, view: &StateView, wake_up: WakeUp) {
         let started_at = Instant::now();
         let mut ids: std::collections::BTreeSet<InstanceId> =
             view.instances_on_or_moving_to(self.ctx.local_member).map(|instance| instance.id).collect();
@@ -354,8 +367,14 @@ impl Agent {
         ids.extend(
             view.leftover_root_disks.iter().filter(|(_, (node, _))| *node == self.ctx.local_member).map(|(id, _)| *id),
         );
-        for id in ids {
+        for (count, id) in (1_usize..).zip(ids) {
             self.wake(id);
+            if wake_up == WakeUp::InBatches && count.is_multiple_of(WAKE_BATCH_SIZE) {
+                tokio::select! {
+                    () = self.ctx.supervisor.shutdown().cancelled() => return,
+                    () = tokio::time::sleep(WAKE_BATCH_PAUSE) => {}
+                }
+            }
         }
         // A former owner preserves its disks as storage volumes after a failover. Create their missing records.
         basalt_migration::failover::preserve::register_unrecorded(&self.migration_context, &inventory.volumes).await;
