@@ -23,8 +23,8 @@ const DEFAULT_CONFIG: &str = "/etc/basalt/basaltd.toml";
 
 /// Time after which an idle thread of the runtime ends. A file call moves its async worker to another thread, and the
 /// allocator keeps memory for each thread until that ends. Idle threads are woken in turn, so with Tokio's default of
-/// 10 s, a busy agent keeps dozens of them, and uses several times as much memory.
-const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(20);
+/// 10 s, a busy agent keeps dozens of them. With a much shorter time, each request has to create its threads again.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_millis(500);
 
 fn main() -> std::process::ExitCode {
     match start() {

@@ -287,8 +287,8 @@ fn threads_end_after_a_burst_of_requests() {
             scope.spawn(move || node.api().create(&format!("burst{number}"), "", None, &Value::Null).unwrap());
         }
     });
-    // One worker for each CPU, the main thread, and those of the logs.
-    let limit = std::thread::available_parallelism().unwrap().get() as u64 + 8;
+    // One worker for each CPU, the main thread, those of the logs, and a few for periodic file calls.
+    let limit = std::thread::available_parallelism().unwrap().get() as u64 + 11;
     let threads = || host::status_field(node.pid().unwrap(), "Threads:").unwrap();
     wait::until_true("the threads have ended", Duration::from_secs(5), || Ok(threads() <= limit)).unwrap();
 }
